@@ -396,6 +396,11 @@ impl Environment {
         }
     }
 
+    /// Whether the command line has flags that only a list takes.
+    pub(crate) fn has_list_flags(&self) -> bool {
+        !self.shape.columns.is_empty() || self.shape.sort.is_some() || !self.shape.filters.is_empty()
+    }
+
     /// Reports the flags for lists, if the command has printed none.
     pub(crate) fn say_unused_flags(&self) {
         let Shape {

@@ -30,7 +30,10 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
             "upgrade",
         ],
     ),
-    ("Backup and recovery", &["backup", "restore", "recover", "standby"]),
+    (
+        "Backup and recovery",
+        &["undo", "backup", "restore", "recover", "standby"],
+    ),
     ("Security", &["user", "cert", "token", "audit"]),
     (
         "Tools",

@@ -54,6 +54,7 @@ mod stored_work;
 mod token;
 mod top;
 pub(crate) mod topics;
+mod undo;
 mod upgrade;
 mod user;
 mod version;
@@ -388,6 +389,14 @@ pub enum Command {
         before_help = "Examples:\n  isxctl quota set --service campaign --size 10GiB\n  isxctl quota set --user shop --rate 500\n  isxctl quota list"
     )]
     Quota(quota::QuotaCommand),
+    /// Undo one user's changes, in services that keep history
+    #[command(
+        before_help = "Examples:\n  isxctl undo --by importer --since 20m --dry-run\n  isxctl undo --by importer --since 2026-12-28T09:10Z --until 2026-12-28T09:20Z --service campaign",
+        after_help = "Each entity gets back the document that it had before the user's first change. The command skips and lists an entity \
+                      that others have changed since, or whose change sent messages or reserved. It then exits with 10. Repeat the \
+                      command to continue after an interruption."
+    )]
+    Undo(undo::UndoArgs),
     /// Show or change request routing settings
     #[command(
         subcommand,
@@ -507,6 +516,7 @@ impl Command {
             Command::Health(args) => args.is_change(),
             Command::Campaign(command) | Command::Profile(command) | Command::Entity { command, .. } => {
                 matches!(command, EntityCommand::Timers { cancel: Some(_), .. })
+                    || matches!(command, EntityCommand::History { shown, .. } if shown.erase)
             }
             _ => false,
         }
@@ -606,6 +616,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Standby(command) => standby::run(env, command).await,
         Command::Rule(command) => rule::run(env, command).await,
         Command::Quota(command) => quota::run(env, command).await,
+        Command::Undo(args) => undo::undo(env, args).await,
         Command::Router(command) => router::run(env, command).await,
         Command::Service(command) => service::run(env, command).await,
         Command::Cluster(command) => cluster::run(env, command).await,

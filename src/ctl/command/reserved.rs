@@ -10,7 +10,7 @@ use crate::render::shell::command;
 pub(crate) const DIRECTORY: &str = "directory";
 
 /// Verbs of `entity` that an earlier release allowed as the name of a service.
-const LATER_VERBS: [&str; 6] = ["commit", "call", "reply", "inbox", "timers", "cancel"];
+const LATER_VERBS: [&str; 7] = ["commit", "call", "reply", "inbox", "timers", "cancel", "revert"];
 
 /// Parses a command line whose service has the name of a later verb.
 pub(super) fn without_later_verbs(arguments: &[std::ffi::OsString]) -> Option<clap::ArgMatches> {

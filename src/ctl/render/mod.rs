@@ -6,5 +6,6 @@ pub(crate) mod order;
 pub(crate) mod shell;
 pub(crate) mod table;
 pub(crate) mod text;
+pub(crate) mod timeline;
 pub(crate) mod visible;
 pub(crate) mod yaml;

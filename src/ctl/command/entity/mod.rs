@@ -11,6 +11,7 @@ mod inbox;
 mod list;
 pub(crate) mod purge;
 mod read;
+mod timeline;
 pub(super) mod watch;
 pub(crate) mod write;
 
@@ -25,9 +26,9 @@ use crate::error::CtlError;
 use crate::exit;
 use children::{Cascade, Waiting, With};
 use document::{Document, PatchSource, read_document};
-use history::history;
 use isx_client::Query;
 use isx_protocol::commit::Commit;
+use isx_protocol::history::At;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::LIST_MAX;
 use isx_protocol::key::Position;
@@ -41,7 +42,9 @@ use write::change_entity;
 #[derive(Debug, Clone, Subcommand)]
 pub enum EntityCommand {
     /// Read entities by key
-    #[command(before_help = "Examples:\n  isxctl campaign get c-1\n  isxctl campaign get c-1 c-2 -o jsonl")]
+    #[command(
+        before_help = "Examples:\n  isxctl campaign get c-1\n  isxctl campaign get c-1 c-2 -o jsonl\n  isxctl campaign get c-1 --at 2h"
+    )]
     Get {
         /// Entity keys
         #[arg(required = true)]
@@ -49,6 +52,12 @@ pub enum EntityCommand {
         /// Include related entities in the same object
         #[arg(long, value_enum, value_name = "WHAT")]
         with: Option<With>,
+        /// Read the retained version of this time: an instant such as 2026-12-28T09:00Z, or a duration such as 2h
+        #[arg(long, value_name = "TIME", value_parser = At::parse_time, conflicts_with_all = ["with", "version"])]
+        at: Option<At>,
+        /// Read this retained version
+        #[arg(long, value_name = "V", conflicts_with = "with")]
+        version: Option<u64>,
     },
     /// Create or replace an entity
     #[command(
@@ -235,12 +244,14 @@ pub enum EntityCommand {
     },
     /// Show an entity's recent versions, their causes and related messages
     #[command(
-        after_help = "Retention:
+        after_help = "A service with `service set --keep-history` has a timeline of all writes, messages and timers within that time.
+
+Retention without it:
   versions           the last 8
   sent messages      at least 10 minutes; pending and parked ones until they are resolved
   refused messages   the last 16
   received messages  the cause of each retained version, and the latest of each open session",
-        before_help = "Examples:\n  isxctl campaign history c-1\n  isxctl campaign history c-1 --since 1h -o json"
+        before_help = "Examples:\n  isxctl campaign history c-1\n  isxctl campaign history c-1 --since 1h -o json\n  isxctl campaign history c-1 --diff"
     )]
     History {
         /// Entity key
@@ -248,7 +259,16 @@ pub enum EntityCommand {
         /// Show only history newer than this
         #[arg(long, value_name = "SPAN", value_parser = span)]
         since: Option<Duration>,
+        /// The options of a retained history.
+        #[command(flatten)]
+        shown: timeline::HistoryArgs,
     },
+    /// Write an earlier version of an entity back, as a new version
+    #[command(
+        before_help = "Examples:\n  isxctl campaign revert c-1 --to 41\n  isxctl campaign revert c-1 --at 2h --dry-run",
+        after_help = "The service must keep history. Children that the later versions wrote or deleted go back too."
+    )]
+    Revert(super::undo::RevertArgs),
     /// Stream changes, one per line, until interrupted
     #[command(
         before_help = "Examples:\n  isxctl campaign watch c-1 --documents\n  isxctl campaign watch --prefix c- -o jsonl\n  isxctl campaign watch --resume w-0g..."
@@ -314,8 +334,15 @@ pub enum EntityCommand {
 
 pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand) -> Ended {
     match command {
-        EntityCommand::Get { keys, with: None } => get(env, service, &keys).await,
-        EntityCommand::Get { keys, with: Some(_) } => children::get(env, service, &keys).await,
+        EntityCommand::Get {
+            keys,
+            with: None,
+            at,
+            version,
+        } => get(env, service, &keys, at.or(version.map(At::Version))).await,
+        EntityCommand::Get {
+            keys, with: Some(_), ..
+        } => children::get(env, service, &keys).await,
         EntityCommand::Put {
             key,
             document,
@@ -470,7 +497,8 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             list::run(env, query, &fields).await
         }
         EntityCommand::Import(args) => import::import(env, service, *args).await,
-        EntityCommand::History { key, since } => history(env, service, &key, since).await,
+        EntityCommand::History { key, since, shown } => timeline::run(env, service, &key, since, shown).await,
+        EntityCommand::Revert(args) => super::undo::revert(env, service, args).await,
         EntityCommand::Call(args) => call::call(env, service, args).await,
         EntityCommand::Reply {
             key,

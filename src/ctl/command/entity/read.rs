@@ -10,14 +10,40 @@ use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use crate::render::text::{span, timestamp};
 use crate::render::visible;
+use isx_client::{Client, ClientError};
 use isx_protocol::grammar;
-use isx_protocol::request::ListItem;
+use isx_protocol::history::At;
+use isx_protocol::request::{Entity, ListItem};
 use isx_protocol::schema::document::Document;
 
-pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> Ended {
+/// An earlier version, or else why the entity had no document then.
+async fn get_at(client: &Client, service: &str, key: &str, at: At) -> Result<Result<Entity, String>, ClientError> {
+    let revision = client.get_at(service, key, at).await?;
+    let Some(document) = revision.document.clone() else {
+        return Ok(Err(revision.absence(&format!("{service}/{key}"), at)));
+    };
+    Ok(Ok(Entity {
+        version: revision.version,
+        updated_ms: revision.updated_ms,
+        expires_ms: revision.expires_ms,
+        document,
+        ..Entity::default()
+    }))
+}
+
+pub(crate) async fn get(env: &Environment, service: &str, keys: &[String], at: Option<At>) -> Ended {
     let client = env.connect().await?;
     let (mut missing, mut items, mut text) = (Vec::new(), Vec::new(), String::new());
-    let found = client.get_many(keys.iter().map(|key| (service, key))).await;
+    let (mut found, mut absences) = (Vec::new(), Vec::new());
+    match at {
+        None => found = client.get_many(keys.iter().map(|key| (service, key))).await,
+        Some(at) => {
+            for key in keys {
+                let earlier = get_at(&client, service, key, at).await?;
+                found.push(Ok(earlier.map_err(|why| absences.push(why)).ok()));
+            }
+        }
+    }
     for (key, found) in keys.iter().zip(found) {
         let Some(entity) = found? else {
             missing.push(format!("{service}/{key}"));
@@ -40,7 +66,9 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
                 }
                 if let Some(expires) = entity.expires_ms {
                     head["expires"] = json!(timestamp(expires));
-                    head["expiresInMs"] = json!(entity.lasts_ms);
+                }
+                if let Some(lasts_ms) = entity.lasts_ms.filter(|_| entity.expires_ms.is_some()) {
+                    head["expiresInMs"] = json!(lasts_ms);
                 }
                 let head = head.to_string();
                 items.push(format!("{},\"document\":{document}}}", &head[..head.len() - 1]));
@@ -52,9 +80,11 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
             }
             Format::Table | Format::Wide => {
                 let left = entity.lasts_ms.map_or_else(|| "unknown".to_owned(), span);
-                let expires = entity.expires_ms.map(|ms| {
-                    let at = timestamp(ms);
-                    format!("   expires {at} at the earliest: {left} left, not counting time without a leader")
+                let expires = entity.expires_ms.map(timestamp).map(|time| match at {
+                    Some(_) => format!("   was to expire {time}"),
+                    None => {
+                        format!("   expires {time} at the earliest: {left} left, not counting time without a leader")
+                    }
                 });
                 env.say(&format!(
                     "{service}/{key}   v{}   updated {}{}{}",
@@ -91,6 +121,9 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
     env.print_document(&text)?;
     if missing.is_empty() {
         return Ok(exit::OK);
+    }
+    if at.is_some() {
+        return Err(CtlError::new(exit::NOT_FOUND, absences.join("; ")));
     }
     Err(
         CtlError::new(exit::NOT_FOUND, format!("there is no {}", missing.join(", ")))

@@ -12,10 +12,12 @@ use crate::render::json;
 use crate::render::shell::command;
 use crate::render::table::Format;
 use crate::render::text::{rfc3339, timestamp};
-use crate::render::visible;
+use crate::render::{timeline, visible};
 use crate::screen::tell;
-use isx_client::{Scope, Watch, WatchEvent};
+use isx_client::{Scope, VersionEvent, Watch};
 use isx_protocol::change::Change;
+use isx_protocol::history::VersionChange;
+use isx_protocol::history::json::{Object, with_previous};
 
 /// What to follow.
 #[derive(Debug, Clone, Args)]
@@ -39,6 +41,9 @@ pub struct WatchArgs {
     /// Include the document if the change is still the entity's latest
     #[arg(long)]
     pub documents: bool,
+    /// Print every retained version with its new and its old document, and mark any gap
+    #[arg(long)]
+    pub old: bool,
     /// Exit after this many changes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
@@ -70,6 +75,9 @@ pub(crate) async fn run(env: &Environment, service: &str, args: WatchArgs) -> En
     if args.documents {
         watch = watch.documents();
     }
+    if args.old {
+        watch = watch.versions();
+    }
     // A cluster that does not answer at all is told as such; once it has begun, a watch outlives everything.
     match timeout(env.global.timeout, watch.begin()).await {
         Ok(begun) => begun?,
@@ -78,12 +86,12 @@ pub(crate) async fn run(env: &Environment, service: &str, args: WatchArgs) -> En
             return Err(CtlError::new(exit::UNREACHABLE, text).next("isxctl status"));
         }
     }
-    let ended = follow(env, &mut watch, args.limit, args.from_start).await;
+    let ended = follow(env, &mut watch, args.limit, args.from_start, args.old).await;
     client.close().await;
     ended
 }
 
-async fn follow(env: &Environment, watch: &mut Watch, limit: Option<u64>, from_start: bool) -> Ended {
+async fn follow(env: &Environment, watch: &mut Watch, limit: Option<u64>, from_start: bool, with_old: bool) -> Ended {
     let service = watch.service().to_owned();
     let is_terminal = std::io::stdout().is_terminal();
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
@@ -93,20 +101,16 @@ async fn follow(env: &Environment, watch: &mut Watch, limit: Option<u64>, from_s
             return Ok(exit::OK);
         }
         let event = tokio::select! {
-            event = watch.next() => event?,
+            event = watch.next_version() => event?,
             _ = &mut interrupted => {
                 let again = env.again(&["--all", "--resume="], &["--resume", &watch.token().to_string()]);
                 tell(&format!("interrupted; go on:  {}\n", env.here(&again)));
                 return Ok(exit::INTERRUPTED);
             }
         };
-        let (change, after_gap, is_last) = match event {
-            WatchEvent::Changed {
-                change,
-                after_gap,
-                is_last,
-            } => (change, after_gap, is_last),
-            WatchEvent::Trouble(text) => {
+        let (item, is_last) = match event {
+            VersionEvent::Changed { change, is_last, .. } => (change, is_last),
+            VersionEvent::Trouble(text) => {
                 // The same trouble again and again is told once.
                 if trouble.as_ref() != Some(&text) {
                     tell(&format!("waiting: {text}\n"));
@@ -114,12 +118,18 @@ async fn follow(env: &Environment, watch: &mut Watch, limit: Option<u64>, from_s
                 trouble = Some(text);
                 continue;
             }
+            _ => continue,
         };
+        let (change, after_gap) = (&item.change, item.after_gap);
         trouble = None;
         told += 1;
         resynced += u64::from(after_gap);
         if is_last && resynced > 0 {
-            if !from_start {
+            if with_old && !from_start {
+                tell(&format!(
+                    "gap: {resynced} changes follow versions that are not retained\n"
+                ));
+            } else if !from_start {
                 tell(&format!(
                     "resynchronised: {resynced} entities read anew; changes between may be missing\n"
                 ));
@@ -129,9 +139,10 @@ async fn follow(env: &Environment, watch: &mut Watch, limit: Option<u64>, from_s
         let token = is_last.then(|| watch.token());
         let text = match env.format() {
             Format::Name => format!("{}\n", visible::plain(&change.key)),
-            Format::Plain => plain(&change),
-            Format::Table | Format::Wide if is_terminal => line(&service, &change),
-            _ => json_line(&service, &change, after_gap, token.as_deref()),
+            Format::Plain => plain(change),
+            Format::Table | Format::Wide if is_terminal && with_old => version_lines(&service, &item),
+            Format::Table | Format::Wide if is_terminal => line(&service, change),
+            _ => json_line(&service, &item, token.as_deref()),
         };
         env.print_document(&text)?;
         if env.is_closed.get() {
@@ -163,8 +174,29 @@ fn line(service: &str, change: &Change) -> String {
     )
 }
 
+/// A version with the fields that it has changed, or with its document if its predecessor is unknown.
+fn version_lines(service: &str, item: &VersionChange) -> String {
+    let gap = if item.after_gap {
+        "   earlier versions are missing\n"
+    } else {
+        ""
+    };
+    let Some(previous) = &item.previous else {
+        return line(service, &item.change) + gap;
+    };
+    let changes = timeline::changes(previous.document.as_deref(), item.change.document.as_deref(), false);
+    let heading = Change {
+        document: None,
+        ..item.change.clone()
+    };
+    line(service, &heading)
+        + gap
+        + &String::from_iter(changes.iter().map(|line| format!("   {}\n", visible::cell(line))))
+}
+
 /// Put together as text where there is a document: its numbers stay spelt as they were put.
-fn json_line(service: &str, change: &Change, after_gap: bool, token: Option<&str>) -> String {
+fn json_line(service: &str, item: &VersionChange, token: Option<&str>) -> String {
+    let change = &item.change;
     let mut object = json!({
         "schema": "isx.change/1", "service": service, "key": change.key, "version": change.version,
         "deleted": change.deleted, "updated": rfc3339(change.updated_ms),
@@ -172,22 +204,14 @@ fn json_line(service: &str, change: &Change, after_gap: bool, token: Option<&str
     if let Some(cause) = &change.cause {
         object["cause"] = cause_json(cause);
     }
-    if after_gap {
+    if item.after_gap {
         object["afterGap"] = true.into();
     }
     if let Some(token) = token {
         object["token"] = token.into();
     }
-    let head = object.to_string();
-    match &change.document {
-        None => format!("{head}\n"),
-        Some(document) => {
-            let document = json::compact(document);
-            let document = String::from_utf8_lossy(&document);
-            let open = head.strip_suffix('}').unwrap_or(&head);
-            format!("{open},\"document\":{document}}}\n")
-        }
-    }
+    let line = with_previous(Object::new(&object), item).optional("document", change.document.as_ref());
+    String::from_utf8_lossy(&json::compact(line.finish().as_bytes())).into_owned() + "\n"
 }
 
 /// What made a version, for programs.
@@ -216,7 +240,7 @@ mod tests {
             cause: Some(Cause::Request(RequestId(5))),
             document: Some("{\n \"n\": 1.10,\n \"o\": {}}".into()),
         };
-        let text = json_line("campaign", &change, true, Some("w-abc"));
+        let text = json_line("campaign", &VersionChange::new(change.clone(), true), Some("w-abc"));
         assert!(text.ends_with(",\"document\":{\"n\":1.10,\"o\":{}}}\n"), "{text}");
         assert_eq!(text.lines().count(), 1);
         let value: serde_json::Value = serde_json::from_str(&text).expect("JSON");
@@ -226,7 +250,7 @@ mod tests {
             number: 4,
         });
         change.document = None;
-        let text = json_line("campaign", &change, false, None);
+        let text = json_line("campaign", &VersionChange::new(change, false), None);
         let value: serde_json::Value = serde_json::from_str(&text).expect("JSON");
         assert_eq!(value["cause"], json!({"message": {"from": "profile/p-1", "number": 4}}));
         assert!(value.get("token").is_none() && value.get("document").is_none());

@@ -21,16 +21,29 @@ use crate::link::handlers::inbox;
 use crate::link::unexpected;
 use crate::render::text::now_ms;
 
-/// An entity that exists in the backup.
-pub(super) struct Saved {
+/// An entity as a backup or its history has it.
+pub(crate) struct Saved {
     pub(super) key: String,
     pub(super) document: Bytes,
     pub(super) expires_ms: Option<u64>,
     /// The confirmed amount of each pool. A delete clears it, and without it a spent budget could be spent again.
-    pub(super) spent: Vec<(String, i64)>,
-    pub(super) timers: Vec<NamedTimer>,
+    pub(crate) spent: Vec<(String, i64)>,
+    pub(crate) timers: Vec<NamedTimer>,
     /// Messages for it waited in its inbox, or were parked by itself. They are not restored, because they may have been handled since.
     pub(super) had_inbox: bool,
+}
+
+impl Saved {
+    pub(crate) fn new(key: &str, document: Bytes, expires_ms: Option<u64>) -> Self {
+        Self {
+            key: key.to_owned(),
+            document,
+            expires_ms,
+            spent: Vec::new(),
+            timers: Vec::new(),
+            had_inbox: false,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,7 +148,7 @@ impl Restorer<'_> {
             key,
             id: RequestId::random(),
             condition,
-            change: change(saved, verdict, parts),
+            change: change(saved, verdict == Verdict::Missing, parts),
         };
         match self
             .ask(if self.is_plan {
@@ -240,9 +253,9 @@ impl Restorer<'_> {
 }
 
 /// `timers` has the parts that restore those.
-fn change(saved: &Saved, verdict: Verdict, timers: Commit) -> Change {
+pub(crate) fn change(saved: &Saved, was_deleted: bool, timers: Commit) -> Change {
     let document = saved.document.clone();
-    let spent = saved.spent.iter().filter(|_| verdict == Verdict::Missing);
+    let spent = saved.spent.iter().filter(|_| was_deleted);
     let parts = spent.fold(timers, |commit, (resource, confirmed)| {
         commit.reset(resource, *confirmed)
     });

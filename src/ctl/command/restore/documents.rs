@@ -106,15 +106,30 @@ fn schema_of(catalog: &Catalog, service: &str) -> Option<Schema> {
         .ok()
 }
 
+/// Orders services so that parents come before their children, because a missing parent refuses a child's link.
+pub(crate) fn parents_first<'n, 's>(
+    mut left: Vec<&'n str>,
+    schema_of: impl Fn(&str) -> Option<&'s Schema>,
+) -> Vec<&'n str> {
+    let mut ordered = Vec::new();
+    while !left.is_empty() {
+        let waits = |name: &&str| {
+            let is_parent = |schema: &Schema, other: &&str| other != name && schema.parent_field(other).is_some();
+            schema_of(name).is_some_and(|schema| left.iter().any(|other| is_parent(schema, other)))
+        };
+        ordered.push(left.remove(left.iter().position(|name| !waits(name)).unwrap_or(0)));
+    }
+    ordered
+}
+
 impl Selection {
-    /// Parents come before their children, because a missing parent refuses a child's link.
     fn services<'a>(&self, source: &'a Catalog, target: &Catalog) -> Result<Vec<&'a str>, CtlError> {
         let names = source
             .services
             .iter()
             .map(|service| service.name.as_str())
             .filter(|name| index::parts(name).is_none());
-        let mut left: Vec<&str> = names
+        let left: Vec<&str> = names
             .filter(|name| self.service.is_empty() || self.service.iter().any(|wanted| wanted == name))
             .collect();
         if let Some(name) = self.service.iter().find(|name| !left.contains(&name.as_str())) {
@@ -146,17 +161,8 @@ impl Selection {
                 return Err(error.next("apply the schema without that line, choose other services with --service, or restore a copy with --as"));
             }
         }
-        let mut ordered = Vec::new();
-        while !left.is_empty() {
-            let waits = |name: &&str| {
-                schema_of(target, name).is_some_and(|schema| {
-                    left.iter()
-                        .any(|other| other != name && schema.parent_field(other).is_some())
-                })
-            };
-            ordered.push(left.remove(left.iter().position(|name| !waits(name)).unwrap_or(0)));
-        }
-        Ok(ordered)
+        let schemas = BTreeMap::from_iter(left.iter().filter_map(|&name| Some((name, schema_of(target, name)?))));
+        Ok(parents_first(left, |name| schemas.get(name)))
     }
 
     fn includes(&self, key: &String) -> bool {

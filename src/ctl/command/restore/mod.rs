@@ -1,10 +1,10 @@
 //! `isxctl restore`: a whole backup into an empty cluster, or documents into a live one.
-mod document;
-mod documents;
+pub(super) mod document;
+pub(super) mod documents;
 pub(super) mod exact;
 pub(super) mod remaining;
 pub(super) mod source;
-mod timers;
+pub(super) mod timers;
 
 use clap::{Args, Subcommand};
 use isx_state::backup::manifest::Manifest;

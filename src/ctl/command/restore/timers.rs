@@ -9,7 +9,7 @@ use isx_state::entity::timers::schedule::{NamedTimer, Stage};
 use crate::render::text::now_ms;
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct TimerCounts {
+pub(crate) struct TimerCounts {
     /// Timers that had not fired in the backup.
     pub(super) restored: u64,
     /// Those of them whose time has passed since.
@@ -23,7 +23,7 @@ pub(super) struct TimerCounts {
 }
 
 /// The parts of a commit that turn the `live` timers into the `saved` ones.
-pub(super) fn restore(
+pub(crate) fn restore(
     saved: &[NamedTimer],
     live: &[TimerView],
     schema: Option<&Schema>,

@@ -1,6 +1,7 @@
 //! Services: what there is, new ones, and those that go.
 pub(crate) mod create;
 pub(crate) mod drop;
+mod history;
 mod retention;
 mod set;
 pub(crate) mod view;
@@ -72,7 +73,7 @@ pub enum ServiceCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Change a service's replication, split, merge and reclaim settings
+    /// Change a service's replication, split, merge, reclaim and history settings
     Set {
         /// Service name
         service: String,

@@ -1,6 +1,7 @@
 //! `service set`: how shards are cut and copied.
 use clap::Args;
 
+use super::history::{HistoryArgs, HistoryChange};
 use super::retention::ReclaimAfter;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -43,6 +44,8 @@ pub struct ServiceArgs {
     /// Remove all traces of an entity this long after its delete, or `never`; new keys then start above version 1
     #[arg(long, value_name = "SPAN")]
     reclaim_after: Option<ReclaimAfter>,
+    #[command(flatten)]
+    history: HistoryArgs,
     /// Show what would change, without changing it
     #[arg(long)]
     dry_run: bool,
@@ -81,7 +84,17 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
             ask(&client, retention.insert(new.request(name)).clone()).await?;
         }
     }
+    let history = args.history.resolve(&client, name).await?;
+    let history_request = history.as_ref().and_then(|change| change.request(name));
+    if let Some(request) = &history_request {
+        ask(&client, request.clone()).await?;
+    }
+    text.extend(history.as_ref().and_then(|change| change.text(name)));
     if text.is_empty() {
+        // An earlier command may have stored the setting, and failed while it waited.
+        if let Some(change) = history.filter(|_| !env.global.dry_run) {
+            change.wait(&client, name).await?;
+        }
         return env.print("nothing to change\n");
     }
     let request = Request::SetService {
@@ -117,12 +130,14 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
     if env.global.dry_run {
         return env.print(&text);
     }
-    // More copies cost room, and nothing is lost by them.
+    // More copies and more history cost room, and nothing is lost by them.
+    let discards = history.as_ref().is_some_and(HistoryChange::discards);
     match (
-        replicas > service.replicas,
+        !discards && (replicas > service.replicas || replicas == service.replicas && history_request.is_some()),
         sizes == service.sizes && cuts.is_empty() && retention.is_none(),
     ) {
         (true, true) => env.agreed(),
+        _ if env.only_tries() && discards => env.consent(&format!("set service {name}, and discard history"))?,
         _ if env.only_tries() && retention.is_some() && args.reclaim_after.is_some_and(|after| after.0.is_some()) => {
             env.consent(&format!(
                 "set service {name}, and discard the history of its deleted entities"
@@ -131,8 +146,11 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         _ if env.only_tries() => env.consent(&format!("set service {name}"))?,
         _ => {}
     }
-    for request in [request].into_iter().chain(retention) {
+    for request in [request].into_iter().chain(retention).chain(history_request) {
         ask(&client, request).await?;
+    }
+    if let Some(change) = &history {
+        change.wait(&client, name).await?;
     }
     for (shard, at) in &cuts {
         if watch(env, &client, start(*shard, at).await?, None, false, None).await? != exit::OK {

@@ -12,6 +12,7 @@ use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use crate::render::text::{counted, size};
 use isx_protocol::key::KeyOrder;
+use isx_protocol::quota::QuotaStatus;
 use isx_protocol::request::ReplicaStatus;
 use isx_protocol::schema::bundle::SchemaRecord;
 use isx_protocol::schema::{Schema, index};
@@ -138,15 +139,12 @@ async fn schemas(env: &Environment, service: Option<&str>) -> Option<Vec<SchemaR
     records.ok()
 }
 
-/// The service's `--reclaim-after`, and its quota as text and as JSON.
-async fn limits(env: &Environment, service: &str) -> Option<(Option<ReclaimAfter>, Option<(String, Value)>)> {
+/// The service's `--reclaim-after`, and the quotas.
+async fn limits(env: &Environment, service: &str) -> Option<(Option<ReclaimAfter>, Option<QuotaStatus>)> {
     let client = env.connect().await.ok()?;
     let (after, quotas) = tokio::join!(ReclaimAfter::of(&client, service), quota::status(&client));
     client.close().await;
-    Some((
-        after.ok(),
-        quotas.ok().and_then(|status| quota::describe(&status, service)),
-    ))
+    Some((after.ok(), quotas.ok()))
 }
 
 /// A service's newest schema among the records.
@@ -222,10 +220,14 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     let info = cluster.services.find(name)?;
     let records = schemas(env, Some(name)).await;
     let known = known(&cluster, info, records.as_deref().unwrap_or_default())?;
-    let (reclaim_after, quota) = match records {
+    let (reclaim_after, quotas) = match records {
         Some(_) => limits(env, name).await.unwrap_or_default(),
         None => (None, None),
     };
+    let quota = quotas.as_ref().and_then(|status| quota::describe(status, name));
+    let history = quotas
+        .as_ref()
+        .and_then(|status| super::history::describe(status, name));
     if env.wants_document() {
         let mut object = json!({"schema": "isx.service.show/1"});
         for (name, part) in cluster.envelope() {
@@ -242,6 +244,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
         }
         if let Some((_, quota)) = quota {
             object["item"]["quota"] = quota;
+        }
+        if let Some((_, history)) = history {
+            object["item"]["history"] = history;
         }
         return env.print_json(&object);
     }
@@ -285,6 +290,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     }
     if let Some((quota, _)) = quota {
         text += &format!("quota     {quota}\n");
+    }
+    if let Some((history, _)) = history {
+        text += &format!("history   {history}\n");
     }
     if let Some(after @ ReclaimAfter(Some(_))) = reclaim_after {
         text += &format!("reclaim   {after} after a delete\n");

@@ -17,7 +17,7 @@ use isx_protocol::units::instant_text;
 
 /// A page of a timeline ends after this many bytes of rows. Its documents can occur twice.
 const PAGE_BYTES: usize = 256 << 10;
-/// A time may be this far ahead of the leader's clock. Unit: ms.
+/// How far the clocks of clients and other leaders may be ahead of this one's. Unit: ms.
 const SKEW_MS: u64 = 60_000;
 
 pub struct Reader<'a> {
@@ -186,11 +186,13 @@ impl Reader<'_> {
             let name = entity.parts().1.unwrap_or_default();
             let is_new = page.keys.last().is_none_or(|last| last != name);
             if let Some(value) = value.filter(|_| is_new && id.is_some_and(|id| id.place == 0))
-                && row::decode_start::<Times>(key, value)?.wall_ms >= search.since_ms
+                && row::decode_start::<Times>(key, value)?.wall_ms + SKEW_MS >= search.since_ms
             {
-                let (_, event): (Times, Event) = row::decode_start(key, value)?;
+                let (times, event): (Times, Event) = row::decode_start(key, value)?;
                 let is_users = search.user.is_some() && event.user() == search.user.as_deref();
-                if is_users || search.cascades && event.cascaded_from().is_some() {
+                let is_cascade = search.cascades && event.cascaded_from().is_some();
+                let sent_ms = event.queued_ms.filter(|_| is_cascade).unwrap_or(0);
+                if (is_users || is_cascade) && times.wall_ms.max(sent_ms) >= search.since_ms {
                     page.keys.push(name.to_owned());
                 }
             }

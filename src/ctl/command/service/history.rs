@@ -1,0 +1,140 @@
+//! A service's `--keep-history` and `--history-max`.
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use crate::command::quota;
+use crate::error::CtlError;
+use crate::exit;
+use crate::render::shell::command;
+use crate::render::text::{size, timestamp};
+use isx_client::Client;
+use isx_protocol::id::RequestId;
+use isx_protocol::operator::Order;
+use isx_protocol::quota::{HistoryLimit, QuotaChange, QuotaStatus};
+use isx_protocol::request::Request;
+use isx_protocol::units::{RETENTION, instant_text, millis, parse_size};
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// A value, or none because the operator has turned the setting off.
+#[derive(Debug, Clone, Copy)]
+struct Setting(Option<u64>);
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub(super) struct HistoryArgs {
+    /// Retain earlier versions and timelines for this long, such as 30d, or `off`
+    #[arg(long, value_name = "SPAN", value_parser = keep, group = "ServiceArgs")]
+    keep_history: Option<Setting>,
+    /// Remove the oldest history early to stay below this size per replica, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = max, group = "ServiceArgs")]
+    history_max: Option<Setting>,
+}
+
+fn keep(text: &str) -> Result<Setting, String> {
+    let span = (text != "off").then(|| {
+        RETENTION
+            .parse(text)
+            .map_err(|why| format!("{why}; `off` turns history off"))
+    });
+    Ok(Setting(span.transpose()?.map(millis)))
+}
+
+fn max(text: &str) -> Result<Setting, String> {
+    let bytes = (text != "none").then(|| parse_size(text).map_err(|why| format!("{why}; `none` removes the limit")));
+    bytes.transpose().map(Setting)
+}
+
+/// A service's setting, and the one that the operator wants.
+pub(super) struct HistoryChange {
+    old: Option<HistoryLimit>,
+    new: Option<HistoryLimit>,
+}
+
+impl HistoryArgs {
+    /// `None` if neither flag is given.
+    pub(super) async fn resolve(&self, client: &Client, service: &str) -> Result<Option<HistoryChange>, CtlError> {
+        if self.keep_history.is_none() && self.history_max.is_none() {
+            return Ok(None);
+        }
+        let old = quota::status(client)
+            .await?
+            .quotas
+            .history
+            .get(service)
+            .map(|&(_, limit)| limit);
+        let keep_ms = self.keep_history.map_or(old.map(|old| old.keep_ms), |keep| keep.0);
+        let max_bytes = self.history_max.map_or(old.and_then(|old| old.max_bytes), |max| max.0);
+        if keep_ms.is_none() && self.history_max.is_some_and(|max| max.0.is_some()) {
+            return Err(CtlError::new(
+                exit::USAGE,
+                "--history-max needs a time: add --keep-history, such as 30d",
+            ));
+        }
+        let new = keep_ms.map(|keep_ms| HistoryLimit::new(keep_ms, max_bytes));
+        Ok(Some(HistoryChange { old, new }))
+    }
+}
+
+impl HistoryChange {
+    /// The line for the operator, if there is a change.
+    pub(super) fn text(&self, service: &str) -> Option<String> {
+        let [old, new] =
+            [self.old, self.new].map(|limit| limit.map_or_else(|| "off".to_owned(), |limit| limit.to_string()));
+        (self.old != self.new).then(|| format!("{service} history  {old} -> {new}\n"))
+    }
+
+    /// Whether it can remove history that the old setting keeps.
+    pub(super) fn discards(&self) -> bool {
+        let bounds = |limit: HistoryLimit| [limit.keep_ms, limit.max_bytes.unwrap_or(u64::MAX)];
+        let [old, new] = [self.old, self.new].map(|limit| limit.map_or([0; 2], bounds));
+        old.iter().zip(new).any(|(&old, new)| new < old)
+    }
+
+    pub(super) fn request(&self, service: &str) -> Option<Request> {
+        let (service, limit) = (service.to_owned(), self.new);
+        (self.old != self.new).then(|| Request::Order {
+            order: Order::SetQuota(QuotaChange::History { service, limit }),
+            id: RequestId::random(),
+        })
+    }
+
+    /// Waits until every shard records its history, so that each write after the command is retained.
+    pub(super) async fn wait(&self, client: &Client, service: &str) -> Result<(), CtlError> {
+        let deadline = Instant::now() + client.timeout();
+        while self.new.is_some() {
+            let status = quota::status(client).await?;
+            let setting = status.quotas.history.get(service).map(|&(setting, _)| setting);
+            if status.history.get(service).map(|usage| usage.setting) >= setting {
+                break;
+            }
+            if Instant::now() >= deadline {
+                let text = format!("the setting is stored, but not all shards of {service} record their history yet");
+                return Err(CtlError::new(exit::TIME_LIMIT, text).next(command!("isxctl service show {}", service)));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
+    }
+}
+
+/// A service's setting, size and reach, as a line and as JSON. `None` if it keeps no history.
+pub(super) fn describe(status: &QuotaStatus, service: &str) -> Option<(String, Value)> {
+    let &(setting, limit) = status.quotas.history.get(service)?;
+    let usage = status.history.get(service).filter(|usage| usage.setting >= setting);
+    let text = match usage {
+        Some(usage) => format!(
+            "{limit}: {}, back to {}",
+            size(usage.bytes),
+            timestamp(usage.reaches_ms)
+        ),
+        None => format!("{limit}; not all shards have reported it"),
+    };
+    let document = json!({
+        "keepMs": limit.keep_ms, "maxBytes": limit.max_bytes, "bytes": usage.map(|usage| usage.bytes),
+        "reachesBackTo": usage.map(|usage| instant_text(usage.reaches_ms)), "shortened": usage.map(|usage| usage.is_shortened),
+    });
+    Some((text, document))
+}

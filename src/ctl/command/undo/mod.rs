@@ -1,0 +1,248 @@
+//! `isxctl undo` and `isxctl entity SERVICE revert`: put entities back to earlier versions from their retained history.
+mod job;
+mod report;
+mod select;
+#[cfg(test)]
+mod tests;
+
+use clap::Args;
+
+use isx_protocol::history::At;
+use isx_protocol::schema::index;
+use isx_protocol::units::instant_text;
+
+use self::job::{Candidates, Job};
+use self::select::{Selection, Verdict};
+use super::quota;
+use super::restore::documents::parents_first;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use crate::link::Services;
+use crate::render::shell::command;
+use crate::render::text::now_ms;
+use crate::signals::Signals;
+
+/// Which changes to undo.
+#[derive(Debug, Clone, Args)]
+pub struct UndoArgs {
+    /// The user who made the changes, as `history` names them
+    #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    by: String,
+    /// Undo changes from this time on: an instant such as 2026-12-28T09:10Z, or a duration such as 2h
+    #[arg(long, value_name = "TIME", value_parser = At::parse_time)]
+    since: At,
+    /// Undo changes up to this time
+    #[arg(long, value_name = "TIME", value_parser = At::parse_time)]
+    until: Option<At>,
+    /// Only this service, and the children that its changes have reached (repeatable)
+    #[arg(long, value_name = "SERVICE")]
+    service: Vec<String>,
+}
+
+/// Which version to go back to.
+#[derive(Debug, Clone, Args)]
+#[command(group(clap::ArgGroup::new("target").args(["to", "at"]).required(true)))]
+pub struct RevertArgs {
+    /// Entity key
+    key: String,
+    /// The version to go back to
+    #[arg(long, value_name = "VERSION")]
+    to: Option<u64>,
+    /// Go back to the version of this time: an instant such as 2026-12-28T09:10Z, or a duration such as 2h
+    #[arg(long, value_name = "TIME", value_parser = At::parse_time)]
+    at: Option<At>,
+    /// Fail unless the entity is at this version
+    #[arg(long, value_name = "V")]
+    if_version: Option<u64>,
+    /// Revert although later versions sent messages, reserved or changed timers; those effects stay
+    #[arg(long)]
+    force: bool,
+}
+
+fn is_write(verdict: Verdict) -> bool {
+    verdict < Verdict::Same
+}
+
+fn note_lines(notes: &[String]) -> String {
+    notes.iter().map(|note| format!("note: {note}\n")).collect()
+}
+
+pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
+    let now_ms = now_ms();
+    let since_ms = args.since.time_ms(now_ms).unwrap_or_default();
+    let until_ms = args.until.and_then(|until| until.time_ms(now_ms));
+    if since_ms > until_ms.unwrap_or(u64::MAX) {
+        return Err(CtlError::new(exit::USAGE, "--since is later than --until"));
+    }
+    let client = env.connect().await?;
+    let (job, map) = (Job::new(env, &client, false).await?, client.map().await?);
+    for name in &args.service {
+        Services::of(&map).find(name)?;
+    }
+    let kept = quota::status(&client).await?.quotas.history;
+    let all = map.services.iter().map(|service| service.name.as_str());
+    let is_named = |name: &str| args.service.is_empty() || args.service.iter().any(|named| named == name);
+    let wanted = job.with_descendants(all.filter(|name| index::parts(name).is_none() && is_named(name)));
+    let (covered, without): (Vec<&str>, Vec<&str>) = wanted.into_iter().partition(|name| kept.contains_key(*name));
+    if covered.is_empty()
+        || without
+            .iter()
+            .any(|name| args.service.iter().any(|named| named == name))
+    {
+        let text = format!("there is no history of {}", without.join(", "));
+        return Err(CtlError::new(exit::REFUSED, text).next("isxctl service set SERVICE --keep-history 30d"));
+    }
+    let notes = Vec::from_iter(
+        (!without.is_empty()).then(|| format!("these keep no history, and stay as they are: {}", without.join(", "))),
+    );
+    let mut candidates = Vec::new();
+    for service in parents_first(covered, |name| job.schemas.get(name)) {
+        let selection = match is_named(service) {
+            true => Selection::User {
+                name: args.by.clone(),
+                since_ms,
+                until_ms: until_ms.unwrap_or(u64::MAX),
+            },
+            false => Selection::Cascades { since_ms },
+        };
+        candidates.push(job.search(service, selection).await?);
+    }
+    job.pass(&candidates).await?;
+    let (found, writes) = (job.report.borrow().count(|_| true), job.report.borrow().count(is_write));
+    if found == 0 {
+        let text = format!("the history has no changes by `{}` in that time", args.by);
+        let note = notes.iter().map(|note| format!("; {note}"));
+        return Err(CtlError::new(exit::NOT_FOUND, text + &String::from_iter(note)));
+    }
+    let (is_run, mut reverse) = (!env.global.dry_run, None);
+    if is_run && writes > 0 {
+        env.say((job.report.borrow().text(false) + &note_lines(&notes)).trim_end());
+        env.consent(&format!("undo the changes by {} to {writes} entities", args.by))?;
+        let result = Signals::catch()?.interrupt(job.pass(&candidates)).await;
+        // A duration would select other changes when the command is repeated.
+        let times = [("--since", Some(since_ms)), ("--until", until_ms)]
+            .map(|(flag, ms)| Some([flag.to_owned(), instant_text(ms?)]));
+        let times = Vec::from_iter(times.iter().flatten().flatten().map(String::as_str));
+        result.map_err(|error| error.next(env.again(&["--since=", "--until="], &times)))?;
+        reverse = env
+            .own_name()?
+            .zip(job.report.borrow().written)
+            .map(|(operator, (first, last))| {
+                let services = candidates.iter().filter(|_| !args.service.is_empty());
+                let services = String::from_iter(services.map(|of| format!(" --service {}", of.service)));
+                command!(
+                    "isxctl undo --by {} --since {} --until {}",
+                    operator,
+                    instant_text(first),
+                    instant_text(last)
+                ) + &services
+            });
+    }
+    let report = job.report.borrow();
+    let mut document = report.json("isx.undo/1", is_run, &notes);
+    document["reverse"] = reverse.as_deref().map(|reverse| env.here(reverse)).into();
+    let reverse = reverse
+        .map(|reverse| format!("to undo this:  {reverse}\n"))
+        .unwrap_or_default();
+    env.print_either(&document, &(report.text(is_run) + &note_lines(&notes) + &reverse))?;
+    Ok(if is_run && report.count(Verdict::is_skip) > 0 {
+        exit::PARTLY
+    } else {
+        exit::OK
+    })
+}
+
+pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -> Ended {
+    let (client, key) = (env.connect().await?, args.key.as_str());
+    let at = args.at.unwrap_or(At::Version(args.to.unwrap_or_default()));
+    let target = client.get_at(service, key, at).await?.version;
+    let (job, selection) = (
+        Job::new(env, &client, args.force).await?,
+        Selection::Versions(target, u64::MAX),
+    );
+    let finding = job.examine(service, key, &selection).await?;
+    let current = finding.as_ref().map_or(target, |finding| finding.current.version);
+    if let Some(wanted) = args.if_version.filter(|&wanted| wanted != current) {
+        return Err(CtlError::new(
+            exit::CONFLICT,
+            format!("{service}/{key} is at version {current}, not {wanted}"),
+        ));
+    }
+    let (mut candidates, mut notes) = (Vec::new(), Vec::new());
+    if let Some(finding) = &finding {
+        if finding.verdict.is_skip() {
+            let error = CtlError::new(
+                exit::REFUSED,
+                format!("cannot revert {service}/{key}: {}", finding.detail),
+            );
+            let may_force = matches!(finding.verdict, Verdict::SideEffects | Verdict::ChangedSince) && !args.force;
+            return Err(if may_force {
+                error.next(env.again(&[], &["--force"]))
+            } else {
+                error
+            });
+        }
+        candidates.push(Candidates {
+            service: service.to_owned(),
+            selection: Selection::Versions(target, current),
+            keys: vec![key.to_owned()],
+        });
+        let children = job.schemas.get(service).into_iter().flat_map(|schema| &schema.children);
+        let descendants = job.with_descendants(
+            children
+                .map(|relation| relation.service.as_str())
+                .filter(|_| finding.cascades),
+        );
+        for child in parents_first(Vec::from_iter(descendants), |name| job.schemas.get(name)) {
+            let since_ms = finding.window.0;
+            match job.search(child, Selection::Cascades { since_ms }).await {
+                Ok(found) => candidates.push(found),
+                Err(error) if error.exit == exit::REFUSED => {
+                    notes.push(format!("the children in {child} stay as they are: {}", error.message))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    job.pass(&candidates).await?;
+    let (writes, deletes) = (
+        job.report.borrow().count(is_write),
+        job.report.borrow().count(|verdict| verdict == Verdict::Delete),
+    );
+    let is_run = !env.global.dry_run;
+    if is_run && writes > 0 {
+        if writes > 1 || deletes > 0 {
+            env.say((job.report.borrow().text(false) + &note_lines(&notes)).trim_end());
+            env.consent(&format!(
+                "revert {service}/{key}, which writes {} and deletes {deletes}",
+                writes - deletes
+            ))?;
+        }
+        env.agreed();
+        job.pass(&candidates).await?;
+    }
+    let report = job.report.borrow();
+    if let Some((verdict, why)) = report.skip_of(&format!("{service}/{key}")) {
+        let code = if verdict == Verdict::ChangedSince {
+            exit::CONFLICT
+        } else {
+            exit::REFUSED
+        };
+        return Err(CtlError::new(code, format!("cannot revert {service}/{key}: {why}")));
+    }
+    let text = match report.count(|_| true) {
+        0 | 1 if writes == 0 => format!("{service}/{key} already is as in version {target}\n"),
+        1 if is_run => format!(
+            "{service}/{key}   v{}   as in version {target}\n",
+            report.version.unwrap_or(current)
+        ),
+        _ => report.text(is_run),
+    };
+    env.print_either(
+        &report.json("isx.revert/1", is_run, &notes),
+        &(text + &note_lines(&notes)),
+    )?;
+    let is_partial = report.count(Verdict::is_skip) > 0 || !notes.is_empty();
+    Ok(if is_run && is_partial { exit::PARTLY } else { exit::OK })
+}

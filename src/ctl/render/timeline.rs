@@ -1,0 +1,114 @@
+//! An entity's timeline as text. Everything that users wrote is shown as text, whatever it holds.
+use isx_protocol::history::json::{document_of, name_of, outcome_of};
+use isx_protocol::history::{Event, EventSource, Excerpt, TimelineEntry, diff};
+
+use super::text::{counted, span, timestamp};
+use super::{json, visible};
+
+/// A value in a diff is cut here, unless the output is wide. Unit: characters.
+const VALUE_CHARS: usize = 120;
+
+/// What an event was, and who caused it.
+pub(crate) fn cause(event: &Event) -> String {
+    let source = match &event.source {
+        EventSource::Request { user, id } => {
+            let verb = if event.is_handler { "called by" } else { "by" };
+            format!(" {verb} {}", user.clone().unwrap_or_else(|| id.to_string()))
+        }
+        EventSource::Message { from, session, number } => {
+            format!(" from {} (message {session}.{number})", name_of(from))
+        }
+        EventSource::Timer { name, .. } => format!(" by timer {name}"),
+        _ => String::new(),
+    };
+    format!(
+        "{}{}{source}",
+        if event.is_handler { "handler " } else { "" },
+        event.action
+    )
+}
+
+fn compact(value: &str) -> String {
+    String::from_utf8_lossy(&json::compact(value.as_bytes())).into_owned()
+}
+
+fn excerpt(excerpt: &Excerpt) -> String {
+    match excerpt.is_complete() {
+        true => compact(&excerpt.text),
+        false => format!("{}... ({} bytes)", excerpt.text, excerpt.bytes),
+    }
+}
+
+/// One line for each field that differs.
+pub(crate) fn changes(old: Option<&[u8]>, new: Option<&[u8]>, is_wide: bool) -> Vec<String> {
+    let value = |value: Option<String>| {
+        let text = value.map_or_else(|| "(none)".to_owned(), |value| compact(&value));
+        match text.char_indices().nth(VALUE_CHARS).filter(|_| !is_wide) {
+            Some((at, _)) => format!("{}...", &text[..at]),
+            None => text,
+        }
+    };
+    let changes = diff(old, new).into_iter();
+    Vec::from_iter(changes.map(|change| format!("{} {} -> {}", change.path, value(change.old), value(change.new))))
+}
+
+/// A heading, and below it a line for each detail. The entry must have its documents if `with_diff` is set.
+pub(crate) fn entry(entry: &TimelineEntry, with_diff: bool, is_wide: bool) -> String {
+    let (event, (outcome, error)) = (&entry.event, outcome_of(&entry.event));
+    let version = entry
+        .before
+        .as_ref()
+        .map_or_else(|| "-".to_owned(), |_| format!("v{}", entry.id.version));
+    let is_deleted = entry.after.as_ref().is_some_and(|after| !after.exists) && event.action != "delete";
+    let mut heading = cause(event) + if is_deleted { ", deleted the entity" } else { "" };
+    if event.is_handler && (event.failures > 0 || ["failed", "parked"].contains(&outcome)) {
+        heading += &format!(", attempt {}", event.failures + 1);
+    }
+    if let Some(waited_ms @ 1_000..) = event.queued_ms.map(|queued_ms| entry.time_ms.saturating_sub(queued_ms)) {
+        heading += &format!(", after {}", span(waited_ms));
+    }
+    let mut details = Vec::new();
+    details.extend(
+        event
+            .data
+            .as_ref()
+            .map(excerpt)
+            .filter(|data| data != "{}")
+            .map(|data| ("data", data)),
+    );
+    details.extend(error.map(|error| (outcome, error.to_owned())));
+    if let Some(last) = event
+        .last_error
+        .as_ref()
+        .filter(|_| !["failed", "parked"].contains(&outcome))
+    {
+        details.push(("earlier", last.clone()));
+    }
+    if with_diff && entry.after.is_some() {
+        let lines = changes(document_of(&entry.before), document_of(&entry.after), is_wide);
+        details.extend(lines.into_iter().map(|line| ("changed", line)));
+    }
+    for sent in &event.sent {
+        let data = sent.data.as_ref().map(excerpt).unwrap_or_default();
+        let (to, action) = (name_of(&sent.to), &sent.action);
+        details.push((
+            "sent",
+            format!("{action} to {to} (message {}.{}) {data}", sent.session, sent.number),
+        ));
+    }
+    if let more @ 1.. = (event.sent_total as usize).saturating_sub(event.sent.len()) {
+        details.push(("sent", counted(more, "more message")));
+    }
+    details.extend(event.reply.as_ref().map(|reply| ("reply", excerpt(reply))));
+    if let (EventSource::Request { id, .. }, true) = (&event.source, is_wide) {
+        details.push(("request", id.to_string()));
+    }
+    details.extend(event.trace.map(|trace| ("trace", format!("{trace:032x}"))));
+    let line = |(label, text): (&str, String)| format!("{:7}{label:8} {}\n", "", visible::cell(text.trim_end()));
+    let heading = format!(
+        "{version:5}  {}  {}\n",
+        timestamp(entry.time_ms),
+        visible::cell(&heading)
+    );
+    heading + &String::from_iter(details.into_iter().map(line))
+}
