@@ -96,3 +96,24 @@ def test_configuration_errors_say_what_is_missing(tmp_path):
         with pytest.raises(isx.ConfigurationError, match=message):
             isx.Client()
         (tmp_path / f"contexts.{file}").write_text(text)
+
+
+TRACEPARENT = f"00-{'a' * 32}-{'b' * 16}-01"
+
+
+@pytest.mark.parametrize(
+    "given",
+    [TRACEPARENT, None, "", "00-ü", TRACEPARENT + "\n", TRACEPARENT + "-\r\nx: y", f"{TRACEPARENT}-{'x' * 999}"],
+)
+def test_only_a_well_formed_traceparent_is_sent(given):
+    node = Node(reply({**WRITTEN, "items": [WRITTEN], "request": "r-1", "state": "replied"}))
+    service = (client := isx.Client(node.url)).service("s")
+    service.update("k", lambda _: {}, traceparent=given)
+    service.put("k", {}, traceparent=given)
+    client.batch([("s/k", isx.Commit())], traceparent=given)
+    for call in service.call, service.invoke, service.submit:
+        call("k", "h", traceparent=given)
+    sent = [request.headers["traceparent"] for request in node.requests[1:]]
+    assert sent == [given if given == TRACEPARENT else None] * 6
+    with pytest.raises(TypeError, match="traceparent"):
+        service.put("k", {}, traceparent=TRACEPARENT.encode())

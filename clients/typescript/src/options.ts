@@ -32,6 +32,8 @@ export interface RequestOptions {
   /** Wait up to this long (1 to 60) for the outcome of messages and reservations. */
   waitSeconds?: number;
   dryRun?: boolean;
+  /** A W3C trace context. A malformed one is dropped. */
+  traceparent?: string | null;
 }
 
 export interface CallOptions {
@@ -41,6 +43,8 @@ export interface CallOptions {
   waitSeconds?: number;
   /** The cluster refuses the call if it has no outcome after this time. */
   deadlineSeconds?: number;
+  /** A W3C trace context. A malformed one is dropped. */
+  traceparent?: string | null;
 }
 
 export type SubmitOptions = Omit<CallOptions, "waitSeconds">;

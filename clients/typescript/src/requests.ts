@@ -11,10 +11,11 @@ import type { Request } from "./transport.js";
 
 export const MAX_ITEMS = 1000;
 export const MAX_BODY_BYTES = 1 << 20;
-export const REQUEST_OPTIONS = ["idempotencyKey", "waitSeconds", "dryRun"] as const;
+export const REQUEST_OPTIONS = ["idempotencyKey", "waitSeconds", "dryRun", "traceparent"] as const;
 
 // isx remembers a write for ten minutes. A later retry could take effect twice.
 const RETRY_MS = 540_000;
+const TRACEPARENT = /^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]{0,200})?$/;
 
 /** JavaScript callers have no type checker, and a misspelt condition must not be ignored. */
 export function checkNames<T extends object>(options: T, known: readonly (keyof T)[]): void {
@@ -74,7 +75,11 @@ export function writeRequest<T>(
     throw new RangeError(`waitSeconds must be a whole number up to 60, not ${waitSeconds}`);
   }
   const kind = method === "PATCH" ? "application/merge-patch+json" : "application/json";
-  const headers: Record<string, string> = { "idempotency-key": key, "content-type": kind };
+  const headers: Record<string, string> = {
+    "idempotency-key": key,
+    "content-type": kind,
+    ...traceHeader(options.traceparent ?? ""),
+  };
   if (ifVersion !== undefined) headers["if-match"] = `"${BigInt(ifVersion)}"`;
   if (ifAbsent) headers["if-none-match"] = "*";
   if (waitSeconds) headers.prefer = `wait=${waitSeconds}`;
@@ -125,6 +130,14 @@ export function decodeEntity<D>({ body, response: { headers } }: Answer, key: st
 
 export function checkEntity<T>(value: unknown): T {
   return shaped(value, { key: "string", version: "number", document: "object" });
+}
+
+/** The value often comes from an outside request, so a malformed one must not fail the write. */
+function traceHeader(traceparent: string): Record<string, string> {
+  if (typeof traceparent !== "string") {
+    throw new TypeError(`traceparent must be a string or null, not ${typeof traceparent}`);
+  }
+  return TRACEPARENT.test(traceparent) ? { traceparent } : {};
 }
 
 /** A key in the form of a request id stays the same write if the token changes between attempts. */

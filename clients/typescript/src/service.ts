@@ -144,7 +144,7 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   call<Reply = unknown>(key: string, handler: string, data?: object, options?: CallOptions): Promise<CallResult<Reply>>;
   async call(...parts: CallArguments): Promise<CallResult> {
     const [key, handler, data, options] = this.#callParts(parts);
-    checkNames(options, ["idempotencyKey", "waitSeconds", "deadlineSeconds"]);
+    checkNames(options, ["idempotencyKey", "waitSeconds", "deadlineSeconds", "traceparent"]);
     const { waitSeconds, deadlineSeconds } = options;
     if (deadlineSeconds !== undefined && !(Number.isFinite(deadlineSeconds) && deadlineSeconds > 0)) {
       throw new RangeError(`deadlineSeconds must be a number above 0, not ${deadlineSeconds}`);
@@ -182,7 +182,7 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   ): Promise<CallHandle<Reply>>;
   async submit(...parts: CallArguments): Promise<CallHandle> {
     const [key, handler, data, options] = this.#callParts(parts);
-    checkNames(options, ["idempotencyKey", "deadlineSeconds"]);
+    checkNames(options, ["idempotencyKey", "deadlineSeconds", "traceparent"]);
     return this.callHandle(key, (await this.call(key, handler, data, { ...options, waitSeconds: 0 })).request);
   }
 
@@ -216,12 +216,22 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   }
 
   /** Reads, changes and writes a document. `change` edits it or returns a new one, and reruns after a conflict. */
+  update(
+    key: string,
+    change: (document: D) => D | void | Promise<D | void>,
+    options?: { initial?: D },
+  ): Promise<Written<D>>;
+  update(
+    key: string,
+    change: (document: D) => D | void | Promise<D | void>,
+    options: { initial?: D; traceparent?: string | null },
+  ): Promise<Written<D>>;
   async update(
     key: string,
     change: (document: D) => D | void | Promise<D | void>,
-    options: { initial?: D } = {},
+    options: { initial?: D; traceparent?: string | null } = {},
   ): Promise<Written<D>> {
-    checkNames(options, ["initial"]);
+    checkNames(options, ["initial", "traceparent"]);
     const deadline = performance.now() + this.#transport.settings.timeoutMs;
     for (let pause = 10; ; pause = Math.min(2 * pause, 250)) {
       const entity = await this.get(key);
@@ -233,7 +243,7 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
       const after = ((await change(document)) ?? document) as JsonObject;
       const commit = entity ? difference(before, after).ifVersion(entity.version) : new Commit().put(after).ifAbsent();
       try {
-        return await this.commit(key, commit.returning());
+        return await this.commit(key, commit.returning(), { traceparent: options.traceparent });
       } catch (error) {
         if (!(error instanceof Conflict || error instanceof NotFound) || performance.now() >= deadline) throw error;
         await sleep(pause * Math.random());

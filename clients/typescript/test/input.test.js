@@ -57,3 +57,28 @@ test("configuration errors say what is missing", async (context) => {
     writeFileSync(`${folder}/contexts.${file}`, text);
   }
 });
+
+test("only a well-formed traceparent is sent", async () => {
+  const valid = `00-${"a".repeat(32)}-${"b".repeat(16)}-01`;
+  const body = { ...WRITTEN, items: [WRITTEN], request: "r-1", state: "replied" };
+  for (const traceparent of [
+    valid,
+    null,
+    "",
+    "00-ü",
+    `${valid}\n`,
+    `${valid}-\r\nx: y`,
+    `${valid}-${"x".repeat(999)}`,
+  ]) {
+    const mock = await node(reply(body));
+    const client = connect([mock]);
+    const service = client.service("s");
+    await service.update("k", () => ({}), { traceparent });
+    await service.put("k", {}, { traceparent });
+    await client.batch([["s/k", new Commit()]], { traceparent });
+    for (const call of ["call", "invoke", "submit"]) await service[call]("k", "h", {}, { traceparent });
+    const sent = mock.requests.slice(1).map(({ headers }) => headers.traceparent);
+    assert.deepEqual(sent, Array(6).fill(traceparent === valid ? valid : undefined));
+    await assert.rejects(service.put("k", {}, { traceparent: [valid] }), /traceparent must be a string/);
+  }
+});

@@ -232,7 +232,12 @@ class AsyncService(Generic[D, Input, Patch]):
         return await self._collect([key, "inbox"], "messages")
 
     async def update(
-        self, key: str, change: Callable[[D], D | Awaitable[D | None] | None], *, initial: D | None = None
+        self,
+        key: str,
+        change: Callable[[D], D | Awaitable[D | None] | None],
+        *,
+        initial: D | None = None,
+        traceparent: str | None = None,
     ) -> Written[D]:
         update = Update(f"{self.name}/{key}", initial, self._transport.settings.timeout)
         while True:
@@ -240,7 +245,8 @@ class AsyncService(Generic[D, Input, Patch]):
             result = change(document := update.document(entity))
             changed = await result if inspect.isawaitable(result) else result
             try:
-                return await self.commit(key, update.commit(entity, document if changed is None else changed))
+                commit = update.commit(entity, document if changed is None else changed)
+                return await self.commit(key, commit, traceparent=traceparent)
             except (Conflict, NotFound) as conflict:
                 await asyncio.sleep(update.pause_after(conflict))
 

@@ -33,6 +33,8 @@ class RequestOptions(TypedDict, total=False):
     wait: int | None
     """Wait up to this many seconds (1 to 60) for the outcome of messages and reservations."""
     dry_run: bool
+    traceparent: str | None
+    """A W3C trace context. A malformed one is dropped."""
 
 
 class CallOptions(TypedDict, total=False):
@@ -42,6 +44,8 @@ class CallOptions(TypedDict, total=False):
     """Wait up to this many seconds (0 to 50) for the reply. Default: 20."""
     deadline: float | timedelta | None
     """The cluster refuses the call if it has no outcome after this many seconds."""
+    traceparent: str | None
+    """A W3C trace context. A malformed one is dropped."""
 
 
 class SubmitOptions(TypedDict, total=False):
@@ -49,6 +53,8 @@ class SubmitOptions(TypedDict, total=False):
     """Within ten minutes, the same call under the same key is queued once. Default: a random key."""
     deadline: float | timedelta | None
     """The cluster refuses the call if it has no outcome after this many seconds."""
+    traceparent: str | None
+    """A W3C trace context. A malformed one is dropped."""
 
 
 class WriteOptions(RequestOptions, total=False):

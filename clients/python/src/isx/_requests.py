@@ -22,6 +22,7 @@ T = TypeVar("T")
 
 MAX_ITEMS = 1000
 MAX_BODY_BYTES = 1 << 20
+_TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]{0,200})?")
 
 
 def path_of(*segments: str) -> str:
@@ -63,7 +64,7 @@ def write_request(
 ) -> Request[T]:
     key = _idempotency_key(options.get("idempotency_key"))
     kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-    headers = {"idempotency-key": key, "content-type": kind}
+    headers = {"idempotency-key": key, "content-type": kind, **_trace_header(options.get("traceparent"))}
     if (version := options.get("if_version")) is not None:
         headers["if-match"] = f'"{version:d}"'
     if options.get("if_absent"):
@@ -115,6 +116,13 @@ def decode_entity(answer: Answer, key: str) -> Entity[Any]:
     version = int(headers.get("isx-version") or headers["etag"].strip('W/"'))
     times = {"updated": headers["isx-updated"], "expires": headers.get("isx-expires")}
     return convert({"key": key, "version": version, "document": answer.body, **times}, Entity)
+
+
+def _trace_header(traceparent: str | None) -> dict[str, str]:
+    """The value often comes from an outside request, so a malformed one must not fail the write."""
+    if not isinstance(traceparent, str | None):
+        raise TypeError(f"traceparent must be a string or None, not {type(traceparent).__name__}")
+    return {"traceparent": traceparent} if traceparent and _TRACEPARENT.fullmatch(traceparent) else {}
 
 
 def _idempotency_key(given: str | None) -> str:

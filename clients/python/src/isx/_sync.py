@@ -190,14 +190,17 @@ class Service(Generic[D, Input, Patch]):
         """Read the numbers of `waiting` and `parked` messages, and the first `messages`."""
         return self._run(self._async.inbox(key))
 
-    def update(self, key: str, change: Callable[[D], D | None], *, initial: D | None = None) -> Written[D]:
+    def update(
+        self, key: str, change: Callable[[D], D | None], *, initial: D | None = None, traceparent: str | None = None
+    ) -> Written[D]:
         """Read, change and write a document. `change` edits it or returns a new one, and reruns after a conflict."""
         update = Update(f"{self.name}/{key}", initial, self._async._transport.settings.timeout)
         while True:
             entity = self.get(key)
             changed = change(document := update.document(entity))
             try:
-                return self.commit(key, update.commit(entity, document if changed is None else changed))
+                commit = update.commit(entity, document if changed is None else changed)
+                return self.commit(key, commit, traceparent=traceparent)
             except (Conflict, NotFound) as conflict:
                 time.sleep(update.pause_after(conflict))
 
