@@ -1,5 +1,7 @@
 import asyncio
+import itertools
 import json
+from datetime import datetime
 
 import isx
 import pytest
@@ -9,8 +11,10 @@ HEAD = "HTTP/1.1 200 OK\r\nisx-request-id: r-1\r\ncontent-type: text/event-strea
 STALLED = 'event: stalled\ndata: {"code":"ISX-1001","detail":"no leader"}\n\n'
 
 
-def change(version, cursor=None):
-    data = json.dumps({"key": "a\u2028b", "version": version, "deleted": False, "updated": TIME}, ensure_ascii=False)
+def change(version, cursor=None, **members):
+    data = json.dumps(
+        {"key": "a\u2028b", "version": version, "deleted": False, "updated": TIME, **members}, ensure_ascii=False
+    )
     return f"event: change\ndata: {data}\n" + (f"id: {cursor}\n\n" if cursor else "\n")
 
 
@@ -33,6 +37,29 @@ def test_a_dropped_service_ends_the_watch(tail):
     node = Node((HEAD + "id: a\n\n" + tail, "close"), refusal(410, 1304))
     with isx.Client(node.url).service("s").watch() as watch, pytest.raises(isx.NotFound):
         next(watch)
+
+
+def test_gaps_and_old_documents_survive_a_reconnection():
+    batch = change(2, afterGap=True) + change(3, "b", previousVersion=2, old=None)
+    broken = change(2, afterGap=True)
+    node = Node((HEAD + broken, "close"), (HEAD + batch + change(4, "c", previousVersion=3, old={}), "hang"))
+    service = isx.Client(node.url).service("s")
+    with service.watch_versions(begin="start") as watch:
+        seen = [(change.after_gap, change.previous_version, change.old) for change in itertools.islice(watch, 3)]
+    assert seen == [(True, None, None), (False, 2, None), (False, 3, {})]
+    assert [request.path for request in node.requests] == ["/v1/s?begin=start&document=both"] * 2
+    with service.watch(begin="start") as watch:
+        assert next(watch) == isx.Change("a\u2028b", 2, False, datetime.fromisoformat(TIME), True)
+    with pytest.raises(TypeError, match="latest"):
+        service.watch_versions(latest=True)
+
+
+@pytest.mark.parametrize("start", ["", STALLED + "id: partial\n\n", change(1, "partial")])
+def test_a_watch_from_now_opens_only_with_a_complete_position(start):
+    node = Node((HEAD + start, "close"), (HEAD + "id: a\n\n", "close"), (HEAD + change(2, "b"), "hang"))
+    with isx.Client(node.url).service("s").watch() as watch:
+        assert (len(node.requests), next(watch).version) == (2, 2)
+    assert [request.headers["last-event-id"] for request in node.requests] == [None, None, "a"]
 
 
 def test_close_ends_a_waiting_iteration():

@@ -14,12 +14,14 @@ from ._errors import (
     IsxError,
     NotApplied,
     NotFound,
+    NotRetained,
     Refused,
     Unavailable,
     UnknownOutcome,
 )
 from ._fake import FakeEntity
 from ._handling import HandlerEntity, HandlerMessage, Refuse, TimerTick
+from ._history import Excerpt, FieldChange, SentMessage, TimelineEntry, TimelinePage
 from ._json import Number, Object, dumps
 from ._options import (
     CallOptions,
@@ -28,6 +30,8 @@ from ._options import (
     Query,
     RequestOptions,
     SubmitOptions,
+    TimelineQuery,
+    VersionWatchOptions,
     WatchOptions,
     WriteOptions,
 )
@@ -44,10 +48,11 @@ from ._results import (
     Reservation,
     Reservations,
     Timer,
+    VersionChange,
     Written,
 )
-from ._sync import Client, Service, Watch
-from ._watch import AsyncWatch
+from ._sync import Client, Service, VersionWatch, Watch
+from ._watch import AsyncVersionWatch, AsyncWatch
 from ._worker import Worker
 
 __all__ = [
@@ -55,6 +60,7 @@ __all__ = [
     "AsyncCallHandle",
     "AsyncClient",
     "AsyncService",
+    "AsyncVersionWatch",
     "AsyncWatch",
     "Call",
     "CallHandle",
@@ -74,7 +80,9 @@ __all__ = [
     "Delivery",
     "Details",
     "Entity",
+    "Excerpt",
     "FakeEntity",
+    "FieldChange",
     "Handler",
     "HandlerCall",
     "HandlerEntity",
@@ -86,6 +94,7 @@ __all__ = [
     "Message",
     "NotApplied",
     "NotFound",
+    "NotRetained",
     "Number",
     "Object",
     "Page",
@@ -97,12 +106,19 @@ __all__ = [
     "RequestOptions",
     "Reservation",
     "Reservations",
+    "SentMessage",
     "Service",
     "SubmitOptions",
+    "TimelineEntry",
+    "TimelinePage",
+    "TimelineQuery",
     "Timer",
     "TimerTick",
     "Unavailable",
     "UnknownOutcome",
+    "VersionChange",
+    "VersionWatch",
+    "VersionWatchOptions",
     "Watch",
     "WatchOptions",
     "Worker",

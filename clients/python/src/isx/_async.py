@@ -8,7 +8,8 @@ import inspect
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Generic, Self, TypeVar, Unpack, overload
+from datetime import datetime, timedelta
+from typing import Any, Generic, Self, TypeVar, Unpack, cast, overload
 
 from msgspec import convert
 
@@ -27,6 +28,7 @@ from ._errors import (
     UnknownOutcome,
     unknown_outcome,
 )
+from ._history import TimelineEntry, TimelinePage, decode_timeline, time_text, version_text
 from ._http import Answer
 from ._json import Object
 from ._options import (
@@ -36,6 +38,8 @@ from ._options import (
     Query,
     RequestOptions,
     SubmitOptions,
+    TimelineQuery,
+    VersionWatchOptions,
     WatchOptions,
     WriteOptions,
     check_names,
@@ -57,7 +61,7 @@ from ._results import CallResult, Child, D, Details, Entity, LedgerItem, Page, R
 from ._settings import Settings
 from ._transport import Request, Transport, settles_all_attempts
 from ._update import Update
-from ._watch import AsyncWatch
+from ._watch import AsyncVersionWatch, AsyncWatch
 
 T = TypeVar("T")
 Input = TypeVar("Input")
@@ -136,6 +140,10 @@ class AsyncService(Generic[D, Input, Patch]):
 
     def watch(self, **options: Unpack[WatchOptions]) -> AsyncWatch[D]:
         return AsyncWatch(self._transport, self.name, options)
+
+    def watch_versions(self, **options: Unpack[VersionWatchOptions]) -> AsyncVersionWatch[D]:
+        check_names(options, VersionWatchOptions)
+        return AsyncVersionWatch(self._transport, self.name, cast(WatchOptions, options))
 
     async def post(
         self, document: Input | D, *, ttl_seconds: int | None = None, **options: Unpack[RequestOptions]
@@ -283,6 +291,46 @@ class AsyncService(Generic[D, Input, Patch]):
 
     async def history(self, key: str) -> Object:
         return await self._collect([key, "history"], "versions")
+
+    async def get_at(self, key: str, time: datetime | timedelta | str) -> Entity[D] | None:
+        return await _or_none(self._read([key, "at", time_text(time)], lambda answer: convert(answer.body, Entity)))
+
+    async def get_version(self, key: str, version: int) -> Entity[D] | None:
+        segments = [key, "versions", version_text(version)]
+        return await _or_none(self._read(segments, lambda answer: convert(answer.body, Entity)))
+
+    async def timeline_page(self, key: str, **query: Unpack[TimelineQuery]) -> TimelinePage[D]:
+        check_names(query, TimelineQuery)
+        flags = {name: "true" for name in ("documents", "diff") if query.get(name)}
+        parameters = {**flags, "limit": query.get("limit"), "continue": query.get("cursor")}
+        return await self._read([key, "timeline"], decode_timeline, parameters)
+
+    async def timeline(self, key: str, **query: Unpack[TimelineQuery]) -> AsyncIterator[TimelineEntry[D]]:
+        left = query.get("limit")
+        while left != 0:
+            query["limit"] = None if left is None else min(left, MAX_ITEMS)
+            page = await self.timeline_page(key, **query)
+            for entry in page.items:
+                yield entry
+            if page.cursor is None:
+                return
+            query["cursor"] = page.cursor
+            left = None if left is None else left - len(page.items)
+
+    async def erase_history(self, key: str) -> int:
+        request = Request(
+            "DELETE",
+            path_of(self.name, key, "history"),
+            lambda answer: convert(answer.body["erased"], int),
+            is_write=True,
+            has_separate_attempts=True,
+        )
+        try:
+            return await self._call([key], request)
+        except UnknownOutcome as unknown:
+            # `resolve` returns the result of a write. The caller erases again instead.
+            unknown._retry = None
+            raise
 
     def _call_parts(self, key: HandlerCall[Any] | str, handler: str, data: Any) -> tuple[str, str, Any]:
         if not isinstance(key, HandlerCall):

@@ -60,6 +60,10 @@ class NotFound(NotApplied):
     """The entity, service or reservation does not exist."""
 
 
+class NotRetained(NotApplied):
+    """The service's history does not cover this time or version. The entity may have existed then."""
+
+
 class InvalidRequest(NotApplied):
     """The request is malformed or too large, or reuses the idempotency key of another write."""
 
@@ -83,6 +87,7 @@ class CertificateError(NotApplied):
 _CLASSES: dict[str | int, type[NotApplied]] = {
     "ISX-1201": Conflict,
     "ISX-1202": Conflict,
+    "ISX-1210": NotRetained,
     "ISX-1240": ConditionFailed,
     NO_SERVICE: NotFound,
     **dict.fromkeys(["ISX-1241", "ISX-1301", "ISX-1312"], InvalidDocument),

@@ -29,6 +29,8 @@ class Attempt:
     gateway: Gateway
     authorization: dict[str, str]
     is_sent: bool = False
+    is_resent: bool = False
+    """aiohttp has repeated the request after a broken connection."""
     retry_after: int = 0
 
 
@@ -123,7 +125,8 @@ class Connections:
 
 
 async def _mark_sent(_session: object, context: SimpleNamespace, _parameters: object) -> None:
-    context.trace_request_ctx["attempt"].is_sent = True
+    attempt = context.trace_request_ctx["attempt"]
+    attempt.is_resent, attempt.is_sent = attempt.is_sent, True
 
 
 def describe(gateway: Gateway, error: BaseException) -> NotApplied:

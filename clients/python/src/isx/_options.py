@@ -94,6 +94,27 @@ class WatchOptions(TypedDict, total=False):
     """Seconds of silence after which a node counts as broken. Default: 25."""
 
 
+class VersionWatchOptions(TypedDict, total=False):
+    """As in `WatchOptions`."""
+
+    key: str
+    prefix: str
+    begin: Literal["now", "start"]
+    cursor: str | None
+    on_stall: Callable[[IsxError], None]
+    idle_timeout: float
+
+
+class TimelineQuery(TypedDict, total=False):
+    documents: bool
+    """Add `old` and `document` to each entry that made a version."""
+    diff: bool
+    """Add the `changes` between these documents."""
+    limit: int | None
+    cursor: str | None
+    """The cursor of a page, or the id of an entry. Only older entries follow."""
+
+
 def check_names(options: Mapping[str, object], kind: type) -> None:
     """Python does not check unpacked keywords, and a misspelt condition must not be ignored."""
     for name in options:

@@ -152,3 +152,13 @@ class Change(Struct, Generic[D], frozen=True, rename="camel"):
     document: D | None = None
     cursor: str | None = None
     """Store it after you have handled this change. A watch that starts there misses no later change."""
+
+
+class VersionChange(Change[D], frozen=True, rename="camel"):
+    """Every change but a delete has its `document`."""
+
+    previous_version: int | None = None
+    """None if the replaced version is not retained, and `old` is therefore unknown."""
+    old: D | None = None
+    """With a `previous_version`, None means that the entity did not exist."""
+    user: str | None = None

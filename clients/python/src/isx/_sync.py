@@ -8,12 +8,14 @@ import os
 import time
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, Self, Unpack, overload
+from datetime import datetime, timedelta
+from typing import Any, Generic, Self, Unpack, cast, overload
 
 from ._async import AsyncClient, AsyncService, Input, Patch, T, key_list
 from ._calls import CallHandle, blocking_handles
 from ._commit import Commit, HandlerCall
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
+from ._history import TimelineEntry, TimelinePage
 from ._json import Object
 from ._options import (
     CallOptions,
@@ -22,10 +24,26 @@ from ._options import (
     Query,
     RequestOptions,
     SubmitOptions,
+    TimelineQuery,
+    VersionWatchOptions,
     WatchOptions,
     WriteOptions,
 )
-from ._results import CallResult, Change, Child, D, Details, Entity, LedgerItem, Page, R, Reservations, Timer, Written
+from ._results import (
+    CallResult,
+    Change,
+    Child,
+    D,
+    Details,
+    Entity,
+    LedgerItem,
+    Page,
+    R,
+    Reservations,
+    Timer,
+    VersionChange,
+    Written,
+)
 from ._runner import Runner
 from ._update import Update
 from ._watch import AsyncWatch
@@ -115,6 +133,10 @@ class Service(Generic[D, Input, Patch]):
     def watch(self, **options: Unpack[WatchOptions]) -> Watch[D]:
         """Follow the changes that are committed after this call returns, or those after `cursor`."""
         return Watch(self._client, self._run(self._async.watch(**options).__aenter__()))
+
+    def watch_versions(self, **options: Unpack[VersionWatchOptions]) -> VersionWatch[D]:
+        """Like `watch`, but report every retained version with its document and the one that it replaced."""
+        return VersionWatch(self._client, self._run(self._async.watch_versions(**options).__aenter__()))
 
     def post(
         self, document: Input | D, *, ttl_seconds: int | None = None, **options: Unpack[RequestOptions]
@@ -231,6 +253,29 @@ class Service(Generic[D, Input, Patch]):
         """Read the entity's latest `versions` and `messages`."""
         return self._run(self._async.history(key))
 
+    def get_at(self, key: str, time: datetime | timedelta | str) -> Entity[D] | None:
+        """Read an entity as it was at an instant, or some time ago, such as `"2h"`.
+
+        None means that it did not exist then. A time outside the history raises `NotRetained`.
+        """
+        return self._run(self._async.get_at(key, time))
+
+    def get_version(self, key: str, version: int) -> Entity[D] | None:
+        """Read one version, or None if it is a delete. A version outside the history raises `NotRetained`."""
+        return self._run(self._async.get_version(key, version))
+
+    def timeline_page(self, key: str, **query: Unpack[TimelineQuery]) -> TimelinePage[D]:
+        """Read one page of a timeline, with at most `limit` entries (default 100)."""
+        return self._run(self._async.timeline_page(key, **query))
+
+    def timeline(self, key: str, **query: Unpack[TimelineQuery]) -> Iterator[TimelineEntry[D]]:
+        """Iterate over an entity's retained events, newest first, or over the first `limit`."""
+        yield from self._client._runner.iterate(self._async.timeline(key, **query))
+
+    def erase_history(self, key: str) -> int:
+        """Erase an entity's earlier versions and events, and return their number. After an error, call it again."""
+        return self._run(self._async.erase_history(key))
+
     @property
     def _async(self) -> AsyncService[D, Input, Patch]:
         return AsyncService(self._client._runner.client, self.name)
@@ -264,3 +309,10 @@ class Watch(Generic[D]):
         """End the iteration, also from another thread."""
         with contextlib.suppress(ConfigurationError):
             self._runner.run(self._watch.close())
+
+
+class VersionWatch(Watch[D]):
+    """A watch that skips a version only before a change with `after_gap`."""
+
+    def __next__(self) -> VersionChange[D]:
+        return cast(VersionChange[D], super().__next__())

@@ -47,6 +47,8 @@ class Request(Generic[T]):
     is_write: bool = False
     needs_current_node: bool = False
     may_be_applied: bool = False
+    has_separate_attempts: bool = False
+    """The cluster does not link its attempts, so a refusal of one proves nothing about an earlier one."""
     expires: float = field(default_factory=lambda: time.time() + _RETRY_SECONDS)
 
 
@@ -125,7 +127,8 @@ class Transport:
                 result = await self._attempt(request, attempt, min(left, patience), min(left, patience + request.wait))
             except NotApplied as error:
                 if settles_all_attempts(error):
-                    request.may_be_applied = False
+                    had_earlier = request.may_be_applied or attempt.is_resent
+                    request.may_be_applied = request.has_separate_attempts and had_earlier
                 elif attempt.is_sent and request.is_write and not precedes_the_log(error):
                     request.may_be_applied = True
                 # A node that is cut off may not have a new token yet.

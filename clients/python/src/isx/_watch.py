@@ -5,7 +5,7 @@ import random
 import re
 import time
 from collections import deque
-from typing import Generic, Self
+from typing import Any, ClassVar, Generic, Self, cast
 
 from msgspec import convert
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ from ._http import BROKEN, EVENT_STREAM, MAX_ANSWER_BYTES, Answer, describe
 from ._json import loads
 from ._options import WatchOptions, check_names
 from ._requests import path_of, with_query
-from ._results import Change, D
+from ._results import Change, D, VersionChange
 from ._transport import Request, Transport
 
 
@@ -53,11 +53,14 @@ class _Stream:
 class AsyncWatch(Generic[D]):
     """Use it with `async with`: it reports the changes that are committed after the block is entered."""
 
+    _change_type: ClassVar[type[Change[Any]]] = Change
+    _documents: ClassVar[str | None] = None
+
     def __init__(self, transport: Transport, service: str, options: WatchOptions) -> None:
         check_names(options, WatchOptions)
         parameters = {name: options.get(name) for name in ("key", "prefix", "begin")}
         self._path = with_query(
-            path_of(service), {**parameters, "document": "latest" if options.get("latest") else None}
+            path_of(service), {**parameters, "document": "latest" if options.get("latest") else self._documents}
         )
         self._transport, self._options = transport, options
         self._cursor = _check_cursor(options.get("cursor"))
@@ -139,13 +142,23 @@ class AsyncWatch(Generic[D]):
             return
         if kind == b"change":
             change = loads(event[b"data"], self._transport.settings.decimals)
-            self._batch.append(convert({**change, "cursor": self._cursor}, Change))
+            self._batch.append(convert({**change, "cursor": self._cursor}, self._change_type))
         if b"id" in event:
             # Changes wait for their id, because the next node resends a batch that broke off.
             self._cursor = _check_cursor(event[b"id"].decode())
             if self._batch:
                 self._ready += [*self._batch[:-1], replace(self._batch[-1], cursor=self._cursor)]
                 self._batch = []
+
+
+class AsyncVersionWatch(AsyncWatch[D]):
+    """`VersionWatch` for asyncio."""
+
+    _change_type = VersionChange
+    _documents = "both"
+
+    async def __anext__(self) -> VersionChange[D]:
+        return cast(VersionChange[D], await super().__anext__())
 
 
 def _check_cursor(cursor: str | None) -> str | None:
