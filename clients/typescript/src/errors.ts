@@ -63,6 +63,8 @@ export class Refused extends NotApplied {
 }
 /** The entity, service or reservation does not exist. */
 export class NotFound extends NotApplied {}
+/** The service's history does not cover this time or version. The entity may have existed then. */
+export class NotRetained extends NotApplied {}
 /** The request is malformed or too large, or reuses the idempotency key of another write. */
 export class InvalidRequest extends NotApplied {}
 /** The document violates its schema, or an operation does not fit it. */
@@ -76,6 +78,7 @@ export class CertificateError extends NotApplied {}
 
 const CLASSES: [typeof NotApplied, unknown[]][] = [
   [Conflict, ["ISX-1201", "ISX-1202"]],
+  [NotRetained, ["ISX-1210"]],
   [ConditionFailed, ["ISX-1240"]],
   [InvalidDocument, ["ISX-1241", "ISX-1301", "ISX-1312"]],
   [InvalidRequest, [400, 413, 414, 415, 422, 431]],

@@ -21,6 +21,7 @@ export {
   IsxError,
   NotApplied,
   NotFound,
+  NotRetained,
   type Problem,
   Refused,
   Unavailable,
@@ -32,5 +33,5 @@ export { Decimal, type Integer, type JsonObject, type Numeric, parse, stringify 
 export type * from "./options.js";
 export type * from "./results.js";
 export { Service } from "./service.js";
-export type { Watch } from "./watch.js";
+export type { VersionWatch, Watch } from "./watch.js";
 export { Worker } from "./worker.js";

@@ -100,3 +100,15 @@ export interface WatchOptions {
   /** The silence after which a node counts as broken. Default: 25,000. */
   idleTimeoutMs?: number;
 }
+
+export type VersionWatchOptions = Omit<WatchOptions, "latest">;
+
+export interface TimelineQuery {
+  /** Add `old` and `document` to each entry that made a version. */
+  documents?: boolean;
+  /** Add the `changes` between these documents. */
+  diff?: boolean;
+  limit?: number;
+  /** The cursor of a page, or the id of an entry. Only older entries follow. */
+  cursor?: string | null;
+}

@@ -6,7 +6,7 @@ import { InvalidRequest } from "./errors.js";
 import type { Answer } from "./http.js";
 import { type JsonObject, shaped, stringify } from "./json.js";
 import type { PutOptions, Query } from "./options.js";
-import type { CallResult, Entity, Written } from "./results.js";
+import type { CallResult, Entity, TimelineEntry, TimelinePage, Written } from "./results.js";
 import type { Request } from "./transport.js";
 
 export const MAX_ITEMS = 1000;
@@ -126,6 +126,13 @@ export function decodeEntity<D>({ body, response: { headers } }: Answer, key: st
     updated: headers["isx-updated"],
     expires: headers["isx-expires"] ?? null,
   });
+}
+
+export function decodeTimeline<D>({ body }: Answer): TimelinePage<D> {
+  const members = { items: "array", version: "number", reachesBackTo: "string", continue: "string null" };
+  const page = shaped<TimelinePage<D> & { continue: string | null }>(body, members);
+  const items = page.items.map((item) => shaped<TimelineEntry<D>>(item, { id: "string", version: "number" }));
+  return { items, version: page.version, reachesBackTo: page.reachesBackTo, cursor: page.continue };
 }
 
 export function checkEntity<T>(value: unknown): T {

@@ -159,6 +159,80 @@ export interface Change<D = JsonObject> {
   cursor: string | null;
 }
 
+/** Every change but a delete has its `document`. */
+export interface VersionChange<D = JsonObject> extends Change<D> {
+  /** Absent, like `old`, if the replaced version is not retained. */
+  previousVersion?: number;
+  /** Null if the entity did not exist. */
+  old?: D | null;
+  user?: string;
+}
+
+export interface TimelinePage<D = JsonObject> {
+  items: TimelineEntry<D>[];
+  /** The entity's current version, or 0. */
+  version: number;
+  reachesBackTo: string;
+  /** Only the last page has none; any page may be empty. */
+  cursor: string | null;
+}
+
+export interface TimelineEntry<D = JsonObject> {
+  id: string;
+  time: string;
+  kind: "write" | "handler" | "message" | "timer" | "expiry";
+  action: string;
+  outcome: "applied" | "refused" | "failed" | "parked";
+  version: number;
+  /** Null if the event made no version. Then `version` is the one that it found. */
+  previousVersion: number | null;
+  deleted: boolean;
+  error: string | null;
+  user: string | null;
+  request: string | null;
+  from: string | null;
+  message: string | null;
+  timer: { name: string; due: string } | null;
+  queuedAt: string | null;
+  failures: number;
+  lastError: string | null;
+  traceId: string | null;
+  /** The first 16 of `sentTotal` messages. */
+  sent: SentMessage[];
+  sentTotal: number;
+  data?: unknown;
+  dataExcerpt?: Excerpt;
+  reply?: unknown;
+  replyExcerpt?: Excerpt;
+  /** Needs the option `documents`, like `document`. */
+  old?: D;
+  document?: D;
+  /** Needs the option `diff`. */
+  changes?: FieldChange[];
+}
+
+/** The receiver's timeline has an entry with the same `message`. */
+export interface SentMessage {
+  to: string;
+  message: string;
+  action: string;
+  data?: unknown;
+  dataExcerpt?: Excerpt;
+}
+
+/** The start of a JSON text that was too long to retain. `bytes` is its full length. */
+export interface Excerpt {
+  text: string;
+  bytes: number;
+}
+
+/** An added field has no `old`, and a removed one has no `new`. */
+export interface FieldChange {
+  path: string;
+  old?: unknown;
+  new?: unknown;
+}
+
 export interface Messages {
   pending: number;
   partners: { with: string; sent: number; pending: number; parked: number; cause: string | null; received: number }[];

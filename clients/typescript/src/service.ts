@@ -28,6 +28,8 @@ import type {
   ReadOptions,
   RequestOptions,
   SubmitOptions,
+  TimelineQuery,
+  VersionWatchOptions,
   WatchOptions,
 } from "./options.js";
 import {
@@ -35,6 +37,7 @@ import {
   checkNames,
   decodeCall,
   decodeEntity,
+  decodeTimeline,
   decodeWritten,
   MAX_ITEMS,
   pathOf,
@@ -55,11 +58,13 @@ import type {
   Messages,
   Page,
   Reservations,
+  TimelineEntry,
+  TimelinePage,
   Timer,
   Written,
 } from "./results.js";
 import type { Request, Transport } from "./transport.js";
-import { Watch } from "./watch.js";
+import { type VersionWatch, Watch } from "./watch.js";
 
 type CallArguments = [key: string | HandlerCall, handler?: string | CallOptions, data?: object, options?: CallOptions];
 
@@ -113,6 +118,11 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   /** Follows the changes that are committed after this promise resolves, or those after `cursor`. */
   async watch(options: WatchOptions = {}): Promise<Watch<D>> {
     return new Watch<D>(this.#transport, this.name, options).open();
+  }
+
+  /** Like `watch`, but reports every retained version with its document and the one that it replaced. */
+  async watchVersions(options: VersionWatchOptions = {}): Promise<VersionWatch<D>> {
+    return new Watch<D>(this.#transport, this.name, options, "both").open();
   }
 
   /** Creates an entity under a new key. */
@@ -290,6 +300,63 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
 
   history(key: string): Promise<History> {
     return this.#collect([key, "history"], "versions");
+  }
+
+  /**
+   * Reads an entity as it was at an instant, or some time ago, such as `"2h"`.
+   *
+   * Null means that it did not exist then. A time outside the history throws `NotRetained`.
+   */
+  async getAt(key: string, time: Date | string): Promise<Entity<D> | null> {
+    const text = time instanceof Date ? time.toISOString() : time;
+    if (typeof text !== "string") throw new TypeError(`time must be a Date or a string such as "2h", not ${text}`);
+    return this.#read([key, "at", text], ({ body }) => checkEntity<Entity<D>>(body)).catch(nullIfMissing);
+  }
+
+  /** Reads one version, or null if it is a delete. A version outside the history throws `NotRetained`. */
+  async getVersion(key: string, version: number): Promise<Entity<D> | null> {
+    if (!Number.isSafeInteger(version) || version < 0) {
+      throw new RangeError(`version must be a whole number, not ${version}`);
+    }
+    const segments = [key, "versions", String(version)];
+    return this.#read(segments, ({ body }) => checkEntity<Entity<D>>(body)).catch(nullIfMissing);
+  }
+
+  /** Reads one page of a timeline, with at most `limit` entries (default 100). */
+  async timelinePage(key: string, query: TimelineQuery = {}): Promise<TimelinePage<D>> {
+    checkNames(query, ["documents", "diff", "limit", "cursor"]);
+    const { cursor, ...parameters } = query;
+    return this.#read([key, "timeline"], decodeTimeline<D>, { ...parameters, continue: cursor });
+  }
+
+  /** Iterates over an entity's retained events, newest first, or over the first `limit`. */
+  async *timeline(key: string, query: TimelineQuery = {}): AsyncGenerator<TimelineEntry<D>, void> {
+    let { cursor, limit: left = Infinity } = query;
+    while (left !== 0) {
+      const limit = left === Infinity ? undefined : Math.min(left, MAX_ITEMS);
+      const page = await this.timelinePage(key, { ...query, cursor, limit });
+      yield* page.items;
+      if (page.cursor === null) return;
+      cursor = page.cursor;
+      left -= page.items.length;
+    }
+  }
+
+  /** Erases an entity's earlier versions and events, and returns their number. After an error, call it again. */
+  async eraseHistory(key: string): Promise<number> {
+    try {
+      return await this.#call([key], {
+        method: "DELETE",
+        path: pathOf(this.name, key, "history"),
+        decode: ({ body }) => shaped<{ erased: number }>(body, { erased: "number" }).erased,
+        isWrite: true,
+        hasSeparateAttempts: true,
+      });
+    } catch (error) {
+      // `resolve` returns the result of a write. The caller erases again instead.
+      if (error instanceof UnknownOutcome) error.retry = undefined;
+      throw error;
+    }
   }
 
   #callParts([key, handler, data = {}, options = {}]: CallArguments): [string, string, object, CallOptions] {

@@ -33,6 +33,8 @@ export interface Request<T> extends Outgoing {
   isWrite?: boolean;
   needsCurrentNode?: boolean;
   mayBeApplied?: boolean;
+  /** The cluster does not link its attempts, so a refusal of one proves nothing about an earlier one. */
+  hasSeparateAttempts?: boolean;
   /** The wall-clock time after which it must not be sent. */
   expires?: number;
 }
@@ -119,7 +121,7 @@ export class Transport {
         return result;
       } catch (cause) {
         const error = describe(gateway, cause);
-        if (settlesAllAttempts(error)) request.mayBeApplied = false;
+        if (settlesAllAttempts(error)) request.mayBeApplied &&= request.hasSeparateAttempts;
         else if (attempt.isSent && request.isWrite && !precedesTheLog(error)) request.mayBeApplied = true;
         if (isFaultOfNode(error)) {
           this.router.failed(gateway);

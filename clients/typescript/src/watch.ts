@@ -7,10 +7,16 @@ import { type Answer, describe, EVENT_STREAM, MAX_ANSWER_BYTES } from "./http.js
 import { parse, shaped } from "./json.js";
 import type { WatchOptions } from "./options.js";
 import { checkNames, pathOf, withQuery } from "./requests.js";
-import type { Change } from "./results.js";
+import type { Change, VersionChange } from "./results.js";
 import type { Transport } from "./transport.js";
 
 type ServerEvent = Partial<Record<string, string>>;
+
+/** A watch that skips a version only before a change with `afterGap`. */
+export interface VersionWatch<D> extends AsyncIterable<VersionChange<D>> {
+  /** Ends the iteration, also while it waits. */
+  close(): void;
+}
 
 /** Each key's changes, in order and at least once. It reconnects until you leave the loop or close it. */
 export class Watch<D> implements AsyncIterable<Change<D>> {
@@ -25,12 +31,13 @@ export class Watch<D> implements AsyncIterable<Change<D>> {
   #isClosed = false;
 
   /** @internal */
-  constructor(transport: Transport, service: string, options: WatchOptions) {
-    checkNames(options, ["key", "prefix", "begin", "cursor", "latest", "onStall", "idleTimeoutMs"]);
+  constructor(transport: Transport, service: string, options: WatchOptions, document?: "both") {
+    const names = ["key", "prefix", "begin", "cursor", "onStall", "idleTimeoutMs"] as const;
+    checkNames(options, document ? names : [...names, "latest"]);
     const { key, prefix, begin, cursor, latest } = options;
     this.#transport = transport;
     this.#options = options;
-    this.#path = withQuery(pathOf(service), { key, prefix, begin, document: latest ? "latest" : null });
+    this.#path = withQuery(pathOf(service), { key, prefix, begin, document: latest ? "latest" : document });
     this.#cursor = cursor ? checkCursor(cursor) : null;
     this.#hasPosition = Boolean(cursor) || begin === "start";
   }

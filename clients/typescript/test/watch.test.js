@@ -6,8 +6,8 @@ import { connect, node, refusal } from "./mocks.js";
 const HEAD = "HTTP/1.1 200 OK\r\nisx-request-id: r-1\r\ncontent-type: text/event-stream\r\n\r\n";
 const STALLED = 'event: stalled\ndata: {"code":"ISX-1001","detail":"no leader"}\n\n';
 
-const change = (version, id) =>
-  `event: change\ndata: {"key":"a\u2028b","version":${version}}\n${id ? `id: ${id}\n` : ""}\n`;
+const change = (version, id, members = "") =>
+  `event: change\ndata: {"key":"a\u2028b","version":${version}${members}}\n${id ? `id: ${id}\n` : ""}\n`;
 const watch = (nodes, options) => connect(nodes).service("s").watch(options);
 
 test("a watch resumes without loss or duplicate", async () => {
@@ -33,6 +33,39 @@ test("a dropped service ends the watch", async () => {
   for (const tail of ["", 'event: error\ndata: {"code":"ISX-1304","detail":"dropped"}\n\n']) {
     const changes = await watch([await node([`${HEAD}id: a\n\n${tail}`, "close"], refusal(410, 1304))]);
     await assert.rejects(changes[Symbol.asyncIterator]().next(), { name: "NotFound" });
+  }
+});
+
+test("gaps and old documents survive a reconnection", async () => {
+  const broken = change(2, null, ',"afterGap":true');
+  const rest = change(3, "b", ',"afterGap":false,"previousVersion":2,"old":null');
+  const mock = await node([HEAD + broken, "close"], [HEAD + broken + rest, "hang"]);
+  const [service, seen] = [connect([mock]).service("s"), []];
+  for await (const { afterGap, previousVersion, old } of await service.watchVersions({ begin: "start" })) {
+    if (seen.push({ afterGap, previousVersion, old }) === 2) break;
+  }
+  assert.deepEqual(seen, [
+    { afterGap: true, previousVersion: undefined, old: undefined },
+    { afterGap: false, previousVersion: 2, old: null },
+  ]);
+  assert.deepEqual(
+    mock.requests.map(({ url }) => url),
+    Array(2).fill("/v1/s?begin=start&document=both"),
+  );
+  await assert.rejects(service.watchVersions({ latest: true }), /unknown option "latest"/);
+});
+
+test("a watch from now opens only with a complete position", async () => {
+  for (const start of ["", `${STALLED}id: partial\n\n`, change(1, "partial")]) {
+    const mock = await node([HEAD + start, "close"], [`${HEAD}id: a\n\n`, "close"], [HEAD + change(2, "b"), "hang"]);
+    const changes = await watch([mock]);
+    assert.equal(mock.requests.length, 2);
+    assert.equal((await changes[Symbol.asyncIterator]().next()).value.version, 2);
+    changes.close();
+    assert.deepEqual(
+      mock.requests.map(({ headers }) => headers["last-event-id"]),
+      [undefined, undefined, "a"],
+    );
   }
 });
 
