@@ -30,6 +30,7 @@ def local():
         local.apply_schemas()
         local.sh('isxctl service create free; isxctl service create batch --schema "$HERE/batch.toml"')
         local.sh('isxctl service create tally --schema "$HERE/tally.toml"')
+        local.sh("isxctl service set tally --keep-history 1d --timeout 60s")
         generated = shutil.ignore_patterns(".venv", "node_modules", "dist", "schema.*")
         shutil.copytree(cluster.REPO / "examples/apps", local.home, ignore=generated, dirs_exist_ok=True)
         yield local

@@ -20,6 +20,7 @@ def bank():
         patch.delenv("ISX_CONTEXT", raising=False)
         (local.home / "account.toml").write_text(blocks("README.md", "toml")[0] + WITHDRAW)
         local.sh("isxctl service create account --replicas 1 --schema account.toml --timeout 60s")
+        local.sh("isxctl service set account --keep-history 1d --timeout 60s")
         yield local
 
 
@@ -46,7 +47,13 @@ def test_the_python_examples_run(bank, monkeypatch, capsys):
             # The standalone client's example names a host that does not exist.
             if "10.0.0.1" not in block:
                 exec(program, names)
-        assert capsys.readouterr().out.splitlines()[1:] == ["{'balance': 40}", "{'balance': 39}", "{'visits': 1}"]
+        assert capsys.readouterr().out.splitlines()[1:] == [
+            "{'balance': 40}",
+            "{'balance': 39}",
+            "{'balance': 100}",
+            "withdraw [('balance', 40, 39)]",
+            "{'visits': 1}",
+        ]
         for to in "b", "missing":
             accounts.invoke("a", "transfer", {"to": to, "amount": 9}, wait=60)
         until(lambda: [entity.document["balance"] for entity in accounts.list()] == [30, 139])

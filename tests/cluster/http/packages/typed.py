@@ -11,6 +11,8 @@ def mistakes(client: Client) -> None:
     client.batch_.patch("k", {"address": {"city": None}})  # type: ignore[typeddict-item]
     client.batch_.put("k", {"count": "1"})  # type: ignore
     batch_add("k", {})  # type: ignore[typeddict-item]
+    for change in client.batch_.watch_versions():
+        assert change.old and change.old["missing"]  # type: ignore[typeddict-item]
 
 
 async def main() -> None:

@@ -37,6 +37,19 @@ assert.deepEqual(found?.document, { count: 2n ** 60n + 201n, price, small: 6 });
 assert(found.expires);
 for await (const change of changes) if (change.version === found.version) break;
 
+const [versions, trace] = [await client.tally.watchVersions({ key }), "a".repeat(32)];
+for (const n of [1, 2]) await client.tally.put(key, { n }, { traceparent: `00-${trace}-${"b".repeat(16)}-01` });
+for await (const { old, document } of versions) {
+  assert.equal(old && old.n, document?.n === 1 ? null : 1);
+  if (old) break;
+}
+const [latest] = await all(client.tally.timeline(key, { documents: true, diff: true }));
+assert.deepEqual([latest.traceId, latest.old?.n, latest.changes], [trace, 1, [{ path: "n", old: 1, new: 2 }]]);
+assert.equal((await client.tally.getAt(key, new Date(latest.time)))?.document.n, 2);
+assert.equal((await client.tally.getVersion(key, 1))?.document.n, 1);
+assert.equal(await client.tally.eraseHistory(key), 2);
+await assert.rejects(client.tally.getVersion(key, 1), { name: "NotRetained" });
+
 await client.tally.put("ts", { note: price }, { ttlSeconds: 600 });
 const calls = await Promise.all(
   [1, 2, 0, 3].map((by) => client.tally.call(tally_add("ts", { by }), { waitSeconds: 0 })),
