@@ -20,7 +20,7 @@ def test_the_bank_and_python_types(local):
         bank open a 50; bank transfer a b 30; bank open b 0
         bank transfer a b 30 --id 1; bank transfer a b 30 --id 1; bank balances""")
     assert output.split()[:7] == ["refunded", "paid", "paid", "a", "20", "b", "30"]
-    local.sh('cd bank; cp "$HERE/typed.py" .; mypy --strict *.py; .venv/bin/python typed.py')
+    local.sh('cd bank; cp "$HERE/typed.py" .; mypy --strict *.py ../mirror/*.py; .venv/bin/python typed.py')
 
 
 def test_the_order_workflow_and_handler_types(local):
