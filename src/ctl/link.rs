@@ -1,115 +1,56 @@
 //! What commands ask a cluster: every node directly, so that whatever answers is shown.
 pub(crate) mod access;
-pub(crate) mod amount;
 pub(crate) mod gateway;
 pub(crate) mod handlers;
 pub(crate) mod inspect;
 #[cfg(test)]
 pub(crate) mod sample;
-pub(crate) mod shard;
 mod statuses;
 pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
-use std::sync::OnceLock;
+use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-pub(crate) use self::amount::{Amount, marked};
-pub(crate) use self::shard::ShardHealth;
+pub(crate) use isx_health::amount::{self, Amount, marked};
+pub(crate) use isx_health::{Messages, Services, ShardHealth};
+
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{span, timestamp};
 use crate::roll_call;
 use isx_client::{Client, ClientError};
-use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
-use isx_protocol::key::Position;
-use isx_protocol::level::NodeLevels;
-use isx_protocol::observation::Observation;
+use isx_health::{ServiceError, Survey};
+use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::op::Intent;
-use isx_protocol::operator::Policy;
-use isx_protocol::request::{NodeStatus, Request, Response};
-use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ServiceInfo, ShardDescriptor, ShardMap};
-use isx_protocol::waits::{Object, Wait, some_of};
+use isx_protocol::request::{Request, Response};
+use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
+use isx_protocol::waits::some_of;
 
-/// What all nodes that answered know together.
+/// A [`Survey`], with the methods that request and print it.
 pub(crate) struct Cluster {
-    /// Members, and hosts that wait to be let in.
-    pub(crate) nodes: Vec<NodeInfo>,
-    pub(crate) answered: BTreeMap<NodeId, NodeStatus>,
-    /// An index over `answered`, made at its first use.
-    counters: OnceLock<BTreeMap<NodeId, isx_protocol::ShardCounters>>,
-    /// Members that did not answer, with the reason.
-    pub(crate) silent: BTreeMap<NodeId, String>,
-    /// Members that answered only through a peer.
-    pub(crate) relayed: BTreeMap<NodeId, statuses::Relay>,
-    /// What this machine finds at the addresses of both, where a probe was possible.
-    pub(crate) ports: BTreeMap<NodeId, isx_protocol::observation::Reach>,
-    /// Silent members at whose address a container waits to enter the cluster.
-    pub(crate) waiting_containers: Vec<NodeId>,
-    /// The statuses have only what a user with a scope may see.
-    pub(crate) is_scoped: bool,
-    /// By id; each the newest descriptor any node told.
-    pub(crate) shards: BTreeMap<ShardId, ShardDescriptor>,
-    pub(crate) services: Services,
-    /// What operators laid down.
-    pub(crate) policy: Policy,
+    survey: Survey,
     pub(crate) name: String,
-    /// When the answers were in. Unit: ms since 1970.
-    pub(crate) as_of_ms: u64,
-    /// How long asking took: the answers are of that time. Unit: ms.
-    pub(crate) took_ms: u64,
-    /// Whether a copy speaks for a shard that has no quorum.
-    pub(crate) takes_stale: bool,
-    /// Empty unless the command has asked for them.
-    pub(crate) handlers: handlers::Handlers,
-    /// The same.
-    pub(crate) schemas: Vec<isx_protocol::schema::bundle::SchemaText>,
-    pub(crate) settings: BTreeMap<NodeId, Vec<isx_protocol::inspection::Setting>>,
+    /// The refusal of the handlers' figures to a user with a scope.
+    pub(crate) handlers_forbidden: Option<CtlError>,
 }
 
-/// The newest descriptor of each shard that still exists. A node can report a replica for seconds after its service was dropped
-/// or its shard was merged into another.
-fn current_shards<'a>(
-    mapped: &'a [ShardDescriptor],
-    reported: impl Iterator<Item = &'a ShardDescriptor>,
-    dropped: &[(String, isx_protocol::shard_map::Dropped)],
-) -> BTreeMap<ShardId, ShardDescriptor> {
-    let mut drops = ShardMap::default();
-    drops.dropped.extend(dropped.iter().cloned());
-    let mut shards: BTreeMap<ShardId, ShardDescriptor> = BTreeMap::new();
-    for shard in mapped.iter().chain(reported.filter(|shard| !drops.is_dropped(shard))) {
-        if shards.get(&shard.id).is_none_or(|known| known.epoch < shard.epoch) {
-            shards.insert(shard.id, shard.clone());
-        }
+impl Deref for Cluster {
+    type Target = Survey;
+
+    fn deref(&self) -> &Survey {
+        &self.survey
     }
-    let absorbed: Vec<ShardId> = shards.values().flat_map(|shard| &shard.absorbed).copied().collect();
-    for id in absorbed {
-        shards.remove(&id);
-    }
-    shards
 }
 
-/// Messages between entities, as the leaders of their shards count them.
-pub(crate) struct Messages {
-    /// Not known to be applied.
-    pub(crate) outstanding: Amount,
-    /// How long the oldest of them has waited, as far as its present leader knows. Unit: ms.
-    pub(crate) oldest_ms: Amount,
-    /// Pairs whose sending an operator stopped.
-    pub(crate) parked: Amount,
-    /// Tentative operations that are open.
-    pub(crate) tentative: Amount,
-    /// Taken by receivers since the nodes started.
-    pub(crate) applied: Amount,
-    /// Those of them that were refused.
-    pub(crate) refused: Amount,
-    /// Taken by receivers each second, over the last seconds.
-    pub(crate) per_s: Amount,
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Survey {
+        &mut self.survey
+    }
 }
 
 /// A node has this long to answer, or four times what connecting took where the link is slow: one that is down must not
@@ -240,12 +181,6 @@ impl Cluster {
         }
         let relayed = statuses::relay(client, &mut answered, &mut silent, limit).await;
         let took_ms = asked.elapsed().as_millis() as u64;
-        let map = client.cached_map();
-        let is_waiting = |node: &&NodeInfo| node.membership == Membership::Pending;
-        nodes.extend(map.nodes.iter().filter(is_waiting).cloned());
-        nodes.sort_by_key(|node| node.id);
-        let reported = answered.values().flat_map(|status| &status.replicas);
-        let shards = current_shards(&map.shards, reported.map(|replica| &replica.shard), &map.dropped);
         let context = env.global.context.clone();
         let name = context
             .or_else(current_context)
@@ -254,139 +189,19 @@ impl Cluster {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_millis() as u64;
-        Ok(Self {
+        let survey = Survey {
             as_of_ms,
             took_ms,
             takes_stale: env.global.stale,
-            nodes,
-            answered,
-            counters: OnceLock::new(),
-            silent,
-            shards,
             relayed,
-            ports: BTreeMap::new(),
-            waiting_containers: Vec::new(),
-            is_scoped: false,
-            settings: BTreeMap::new(),
-            handlers: Default::default(),
-            schemas: Vec::new(),
-            services: Services::of(&map),
-            policy: *map.policy,
+            timestamp,
+            ..Survey::new(&client.cached_map(), nodes, answered, silent)
+        };
+        Ok(Self {
+            survey,
             name,
+            handlers_forbidden: None,
         })
-    }
-
-    /// How it stands with messages between entities. Each shard's are counted by its leader, so without one some are missing.
-    pub(crate) fn messages(&self) -> Messages {
-        let is_led = self.shards.values().all(|shard| self.health_of(shard).leader.is_some());
-        let counted = |name: &str| {
-            let of = move |status: &NodeStatus| {
-                let mut counters = status.counters.iter();
-                counters.find(|(known, _)| known == name).map_or(0, |(_, n)| *n)
-            };
-            self.answered.values().map(of).collect::<Vec<u64>>()
-        };
-        let amount = |n: u64, is_whole: bool| match is_whole {
-            true => Amount::Exactly(n),
-            false => Amount::at_least(n),
-        };
-        let sum = |name: &str| amount(counted(name).into_iter().sum(), is_led);
-        // Counted by each node since it started.
-        let total = |name: &str| amount(counted(name).into_iter().sum(), self.silent.is_empty());
-        Messages {
-            outstanding: sum("messages_outstanding"),
-            oldest_ms: amount(counted("messages_oldest_ms").into_iter().max().unwrap_or(0), is_led),
-            parked: sum("messages_parked_pairs"),
-            tentative: sum("messages_tentative"),
-            applied: total("messages_applied"),
-            refused: total("messages_refused"),
-            per_s: sum("messages_per_s"),
-        }
-    }
-
-    /// Whether some shards are known only to nodes that do not answer. In a large cluster only the directory's nodes know them all.
-    pub(crate) fn lacks_shards(&self) -> bool {
-        if self.silent.is_empty() || self.is_scoped {
-            return false;
-        }
-        let starts = std::collections::BTreeSet::from_iter(self.shards.values().map(|shard| &shard.range.start));
-        let firsts = self.services.iter().map(|service| Position::new(&service.name, ""));
-        let ends = self.shards.values().map(|shard| shard.range.end.clone());
-        let mut wanted = firsts.chain(ends.filter(|end| end.parts().1.is_some()));
-        !self.services.are_known || wanted.any(|start| !starts.contains(&start))
-    }
-
-    /// The directory, with how it is.
-    pub(crate) fn directory(&self) -> Option<ShardHealth<'_>> {
-        self.shards.get(&DIRECTORY_SHARD).map(|shard| self.health_of(shard))
-    }
-
-    /// The node that leads the directory, as it says itself.
-    pub(crate) fn leads_directory(&self) -> Option<NodeId> {
-        self.directory()?.leader.map(|(node, _)| node)
-    }
-
-    /// How many members there are.
-    pub(crate) fn members(&self) -> usize {
-        self.member_nodes().count()
-    }
-
-    pub(crate) fn member_nodes(&self) -> impl Iterator<Item = &NodeInfo> {
-        self.nodes.iter().filter(|node| node.membership.is_member())
-    }
-
-    /// The version that a node runs or, if it is down, the one that it last registered.
-    pub(crate) fn version_of<'a>(&'a self, node: &'a NodeInfo) -> Option<&'a str> {
-        let version = self
-            .answered
-            .get(&node.id)
-            .map_or(&node.version, |status| &status.version);
-        (!version.is_empty()).then_some(version)
-    }
-
-    /// The feature levels of the nodes that answered.
-    pub(crate) fn levels(&self) -> impl Iterator<Item = NodeLevels> {
-        self.answered.values().map(NodeLevels::of)
-    }
-
-    /// Members that should answer and do not, with the reason. One that has only just been let in need not run yet.
-    pub(crate) fn down(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        let is_new = |id: NodeId| {
-            let mut nodes = self.nodes.iter();
-            nodes.any(|node| node.id == id && node.membership == Membership::Joining)
-        };
-        let silent = self.silent.iter().map(|(&node, why)| (node, why.as_str()));
-        silent.filter(move |&(node, _)| !is_new(node))
-    }
-
-    /// Since any node heard from a node that does not answer. Unit: ms.
-    pub(crate) fn silent_for_ms(&self, node: NodeId) -> Option<u64> {
-        if !self.silent.contains_key(&node) {
-            return None;
-        }
-        let peers = self.answered.values().flat_map(|status| &status.peers);
-        peers
-            .filter(|peer| peer.node == node)
-            .filter_map(|peer| peer.heard_ms_ago)
-            .min()
-    }
-
-    /// Everything that the nodes have observed, with the node that reports it.
-    pub(crate) fn observations(&self) -> impl Iterator<Item = (NodeId, Observation)> {
-        let statuses = self.answered.iter();
-        statuses.flat_map(|(&node, status)| Observation::all_of(status).map(move |observation| (node, observation)))
-    }
-
-    /// Everything that waits, with the node that reports it.
-    pub(crate) fn waits(&self) -> impl Iterator<Item = (NodeId, &Wait)> {
-        let statuses = self.answered.iter();
-        statuses.flat_map(|(&node, status)| status.waits.iter().map(move |wait| (node, wait)))
-    }
-
-    /// The shard that holds a key.
-    pub(crate) fn shard_of(&self, position: &Position) -> Option<&ShardDescriptor> {
-        let holding = self.shards.values().filter(|shard| shard.range.contains(position));
-        holding.max_by_key(|shard| shard.epoch)
     }
 
     /// Shards whose figures come from a copy without a quorum.
@@ -406,23 +221,6 @@ impl Cluster {
         }
     }
 
-    /// As operators type it.
-    pub(crate) fn name_of(&self, object: &Object) -> String {
-        match object {
-            Object::Node(node) => self.node_name(*node),
-            other => other.to_string(),
-        }
-    }
-
-    pub(crate) fn node_name(&self, id: NodeId) -> String {
-        self.nodes
-            .iter()
-            .find(|node| node.id == id)
-            .map_or_else(|| id.to_string(), |node| node.name.clone())
-    }
-}
-
-impl Cluster {
     /// On standard error, so that a list's readers know what it lacks.
     pub(crate) fn say_who_is_missing(&self, env: &Environment) {
         for (node, why) in self.down() {
@@ -508,51 +306,17 @@ pub(crate) fn membership(cluster: &Cluster, node: &NodeInfo) -> String {
     text
 }
 
-/// The services of a cluster, as far as its nodes know them.
-pub(crate) struct Services {
-    all: Vec<ServiceInfo>,
-    /// Nodes that have just started and do not reach the directory know of none.
-    are_known: bool,
-}
-
-impl Services {
-    pub(crate) fn of(map: &MapView) -> Self {
-        Self {
-            all: map.services.clone(),
-            are_known: map.version > 0 || !map.services.is_empty(),
+impl From<ServiceError> for CtlError {
+    fn from(error: ServiceError) -> Self {
+        match error {
+            ServiceError::Unknown => {
+                let text = "the services are not known: the directory did not answer";
+                Self::new(exit::UNREACHABLE, text).next("isxctl status")
+            }
+            ServiceError::NotFound(name) => {
+                Self::new(exit::NOT_FOUND, format!("there is no service `{name}`")).next("isxctl service list")
+            }
         }
-    }
-
-    /// Those of a made-up cluster.
-    #[cfg(test)]
-    pub(crate) fn sample(all: Vec<ServiceInfo>) -> Self {
-        Self { all, are_known: true }
-    }
-
-    /// All of them, where they are known.
-    pub(crate) fn all(&self) -> Result<&[ServiceInfo], CtlError> {
-        if self.are_known {
-            return Ok(&self.all);
-        }
-        let text = "the services are not known: the directory did not answer";
-        Err(CtlError::new(exit::UNREACHABLE, text).next("isxctl status"))
-    }
-
-    /// One of them; "not found" only where that is known.
-    pub(crate) fn find(&self, name: &str) -> Result<&ServiceInfo, CtlError> {
-        let found = self.all()?.iter().find(|service| service.name == name);
-        found.ok_or_else(|| {
-            let text = format!("there is no service `{name}`");
-            CtlError::new(exit::NOT_FOUND, text).next("isxctl service list")
-        })
-    }
-}
-
-impl Deref for Services {
-    type Target = [ServiceInfo];
-
-    fn deref(&self) -> &[ServiceInfo] {
-        &self.all
     }
 }
 
@@ -605,7 +369,6 @@ pub(crate) fn unexpected() -> CtlError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isx_protocol::id::Epoch;
 
     #[test]
     fn a_shard_that_only_silent_nodes_know_is_not_said_to_be_gone() {
@@ -620,13 +383,13 @@ mod tests {
 
     #[test]
     fn a_shard_that_was_merged_away_is_not_listed_while_a_node_still_reports_it() {
-        let unmerged = Vec::from_iter(sample::cluster().shards.into_values());
+        let unmerged = Vec::from_iter(sample::cluster().survey.shards.into_values());
         let mut merged = unmerged.clone();
         let right = merged.remove(2);
-        (merged[1].range.end, merged[1].epoch) = (right.range.end, Epoch(right.epoch.0 + 1));
+        (merged[1].range.end, merged[1].epoch) = (right.range.end, isx_protocol::id::Epoch(right.epoch.0 + 1));
         merged[1].absorbed = vec![right.id];
         for (mapped, reported) in [(&merged, &unmerged), (&unmerged, &merged)] {
-            let current = current_shards(mapped, reported.iter(), &[]);
+            let current = isx_health::current_shards(mapped, reported.iter(), &[]);
             assert_eq!(Vec::from_iter(current.into_values()), merged);
         }
     }

@@ -458,6 +458,7 @@ fn every_printed_command_can_be_run() {
 fn no_printed_command_is_put_together_by_hand() {
     let mut files = Vec::new();
     sources(Path::new(env!("CARGO_MANIFEST_DIR")), &mut files);
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../health"), &mut files);
     let nouns: Vec<String> = Cli::command()
         .get_subcommands()
         .map(|noun| noun.get_name().to_owned())

@@ -76,6 +76,11 @@ const LAYERS: &[Layer] = &[
         never: OUTSIDE,
     },
     Layer {
+        folder: "src/health",
+        uses: &["isx-protocol", "isx-state"],
+        never: OUTSIDE,
+    },
+    Layer {
         folder: "src/daemon/core",
         uses: &["isx-protocol", "isx-state", "isx-placement"],
         never: OUTSIDE,
@@ -102,6 +107,7 @@ const LAYERS: &[Layer] = &[
             "isx-protocol",
             "isx-security",
             "isx-core",
+            "isx-health",
             "isx-store",
             "isx-dial",
             "isx-text",
@@ -118,6 +124,7 @@ const LAYERS: &[Layer] = &[
             "isx-client",
             "isx-state",
             "isx-placement",
+            "isx-health",
             "isx-dial",
             "isx-text",
             "isx-formats",

@@ -355,7 +355,7 @@ fn keys_without_a_shard_are_critical() {
             .count()
     };
     assert_eq!(gaps(&sample::cluster()), 0);
-    for id in sample::cluster().shards.into_keys().filter(|id| id.0 > 0) {
+    for id in sample::cluster().shards.clone().into_keys().filter(|id| id.0 > 0) {
         let mut cluster = sample::cluster();
         cluster.shards.remove(&id);
         assert_eq!(gaps(&cluster), 1, "without {id}");

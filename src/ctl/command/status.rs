@@ -49,7 +49,11 @@ pub(crate) async fn run(env: &Environment, exit_code: bool) -> Ended {
     }
     cluster.say_what_is_stale(env);
     let worst = screen.worst();
-    Ok(if exit_code { Severity::exit(worst) } else { exit::OK })
+    Ok(if exit_code {
+        findings::exit_code(worst)
+    } else {
+        exit::OK
+    })
 }
 
 /// The screen as JSON and as text, where no operation is under way.

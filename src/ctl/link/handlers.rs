@@ -1,6 +1,4 @@
 //! Reads the figures of handlers from the nodes, and inboxes from their shards.
-use std::collections::BTreeMap;
-
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -9,34 +7,20 @@ use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::render::shell::command;
 use isx_client::{Client, ClientError};
+pub(crate) use isx_health::Handlers;
 use isx_protocol::change::prefix_range;
 use isx_protocol::error::Code;
-use isx_protocol::id::{NodeId, RequestId};
-use isx_protocol::inbox::{HandlerStats, InboxQuery, InboxResponse, InboxSummary, InboxView, LIST_MAX};
+use isx_protocol::id::RequestId;
+use isx_protocol::inbox::{InboxQuery, InboxResponse, InboxSummary, InboxView, LIST_MAX};
 use isx_protocol::key::KeyOrder;
 use isx_protocol::level::{self, NodeLevels};
 use isx_protocol::request::{Request, Response};
-
-/// The answers of the nodes. Each counts the shards that it leads.
-#[derive(Debug, Default)]
-pub(crate) struct Handlers {
-    pub(crate) by_node: BTreeMap<NodeId, Vec<HandlerStats>>,
-    /// Nodes that gave their status but not these figures, with the reason.
-    pub(crate) unanswered: BTreeMap<NodeId, String>,
-    /// The refusal of a user with a scope.
-    pub(crate) forbidden: Option<CtlError>,
-}
-
-impl Handlers {
-    pub(crate) fn merged(&self) -> Vec<HandlerStats> {
-        HandlerStats::merge(self.by_node.values().flatten().cloned())
-    }
-}
 
 impl Cluster {
     /// Asks the nodes that answered before, if their level has handlers.
     pub(crate) async fn ask_handlers(&mut self, env: &Environment, client: &Client) {
         let (mut handlers, patience) = (Handlers::default(), self.patience(env));
+        let mut forbidden = None;
         let nodes = self
             .answered
             .iter()
@@ -60,7 +44,7 @@ impl Cluster {
                 },
                 Ok(Err(error)) if has_code(&error, Code::ProtocolVersion) => continue,
                 Ok(Err(error)) if has_code(&error, Code::Forbidden) => {
-                    handlers.forbidden = Some(error.into());
+                    forbidden = Some(error.into());
                     continue;
                 }
                 Ok(Err(error)) => why(error),
@@ -68,17 +52,7 @@ impl Cluster {
             };
             handlers.unanswered.insert(node, failure);
         }
-        self.handlers = handlers;
-    }
-
-    /// Whether every shard of the handler's service is counted. Otherwise the figures are lower bounds.
-    pub(crate) fn is_complete(&self, stats: &HandlerStats) -> bool {
-        let mut shards = self
-            .shards
-            .values()
-            .filter(|shard| shard.range.service() == stats.name.service);
-        let is_counted = |(node, _): (NodeId, _)| self.handlers.by_node.contains_key(&node);
-        !stats.is_partial && shards.all(|shard| self.health_of(shard).leader.is_some_and(is_counted))
+        (self.handlers, self.handlers_forbidden) = (handlers, forbidden);
     }
 }
 

@@ -1,14 +1,12 @@
 //! Clusters for tests: every number that their nodes tell is there, and not zero.
-use std::collections::BTreeMap;
-
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{Cluster, Services};
+use isx_health::Survey;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::inspection::NodeLoad;
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::operator::Policy;
 use isx_protocol::request::{NodeStatus, PeerStatus, ReplicaStatus};
 use isx_protocol::sample::Sampler;
 use isx_protocol::shard_map::{Membership, NodeInfo, ReplicaDescriptor, ReplicaRole, ServiceInfo, ShardDescriptor};
@@ -37,25 +35,20 @@ pub(crate) fn cluster() -> Cluster {
         shard(ShardId(3), Position::new("profile", ""), end("profile")),
     ];
     let answered = nodes.iter().map(|node| (node.id, status(node.id, &shards)));
-    Cluster {
-        ports: Default::default(),
-        waiting_containers: Vec::new(),
-        relayed: Default::default(),
-        settings: Default::default(),
-        is_scoped: false,
-        handlers: Default::default(),
-        schemas: Vec::new(),
+    let survey = Survey {
         answered: answered.collect(),
-        counters: Default::default(),
-        silent: BTreeMap::new(),
         shards: shards.iter().map(|shard| (shard.id, shard.clone())).collect(),
         services: Services::sample(vec![service("campaign"), service("profile")]),
-        policy: Policy::default(),
-        name: "test".to_owned(),
         as_of_ms: WALL_MS,
         took_ms: 1,
-        takes_stale: false,
         nodes,
+        timestamp: crate::render::text::timestamp,
+        ..Survey::default()
+    };
+    Cluster {
+        survey,
+        name: "test".to_owned(),
+        handlers_forbidden: None,
     }
 }
 

@@ -9,6 +9,7 @@ use super::handlers::has_code;
 use crate::environment::Environment;
 use crate::screen::waiting;
 use isx_client::{Client, ClientError};
+use isx_health::Relay;
 use isx_protocol::error::Code;
 use isx_protocol::id::NodeId;
 use isx_protocol::request::{NodeStatus, Request, Response};
@@ -20,13 +21,6 @@ const HEARD_WITHIN_MS: u64 = 1_500;
 const RELAYS: usize = 2;
 
 pub(super) type Statuses = Vec<(NodeInfo, Result<NodeStatus, ClientError>)>;
-
-/// How a node was reached that does not answer this machine.
-pub(crate) struct Relay {
-    pub(crate) via: NodeId,
-    /// Why the direct attempt failed.
-    pub(crate) why: String,
-}
 
 /// Shows which nodes have not answered yet.
 pub(super) async fn direct(env: &Environment, client: &Client, limit: Duration) -> Statuses {

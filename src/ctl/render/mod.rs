@@ -1,5 +1,4 @@
 //! How things are shown.
-pub(crate) mod advice;
 pub(crate) mod event;
 pub(crate) mod json;
 pub(crate) mod order;
@@ -9,3 +8,5 @@ pub(crate) mod text;
 pub(crate) mod timeline;
 pub(crate) mod visible;
 pub(crate) mod yaml;
+
+pub(crate) use isx_health::advice;

@@ -1,35 +1,13 @@
 //! Commands that are printed to be run. Pasted into a shell, each does what was meant: its words are quoted, it goes to the
 //! same cluster, and what is said about it is a comment.
 use std::borrow::Cow;
-use std::fmt::Display;
 use std::path::Path;
 
 use serde_json::Value;
 
+pub(crate) use isx_health::command;
+pub(crate) use isx_health::text::quote;
 use isx_protocol::endpoint::Endpoint;
-
-/// A word as a shell reads it back.
-pub(crate) fn quote(word: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => Cow::Borrowed(word),
-        false => Cow::Owned(format!("'{}'", word.replace('\'', r"'\''"))),
-    }
-}
-
-/// For [`command`]: a value as one word.
-pub(crate) fn word(value: &dyn Display) -> String {
-    quote(&value.to_string()).into_owned()
-}
-
-/// A command with values in it, each of them one word: `command!("isxctl shard split {} --at {}", shard, key)`. There is no other way
-/// to put a value into a printed command; a test looks for it.
-macro_rules! command {
-    ($text:literal $(, $value:expr)+ $(,)?) => {
-        format!($text $(, $crate::render::shell::word(&$value))+)
-    };
-}
-pub(crate) use command;
 
 /// The command line as it was typed, and which cluster it was about.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Sizes, times and names as words.
 use std::sync::OnceLock;
 
+pub use isx_health::text::{counted, span};
 use isx_protocol::key::Position;
 
 /// How sizes are written for people.
@@ -58,14 +59,6 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// `1 node`, `3 nodes`.
-pub fn counted(count: usize, word: &str) -> String {
-    match count {
-        1 => format!("1 {word}"),
-        _ => format!("{count} {word}s"),
-    }
-}
-
 /// `7 shards: 6 ok, 1 electing`, the commonest state first.
 pub(crate) fn summary(word: &str, states: &[&str]) -> String {
     let mut states = states.to_vec();
@@ -78,18 +71,6 @@ pub(crate) fn summary(word: &str, states: &[&str]) -> String {
         .collect();
     let colon = if groups.is_empty() { "" } else { ": " };
     format!("{}{colon}{}", counted(states.len(), word), groups.join(", "))
-}
-
-/// A length of time in its two largest units.
-pub fn span(ms: u64) -> String {
-    let s = ms / 1_000;
-    match s {
-        0 => format!("{ms}ms"),
-        1..60 => format!("{s}s"),
-        60..3_600 => format!("{}m{:02}s", s / 60, s % 60),
-        3_600..86_400 => format!("{}h{:02}m", s / 3_600, s % 3_600 / 60),
-        _ => format!("{}d{:02}h", s / 86_400, s % 86_400 / 3_600),
-    }
 }
 
 /// A length of time between two, which may be the same. Unit: s.

@@ -97,7 +97,7 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
 /// The cluster with the figures of its handlers. Nodes of release 0.2.0 refuse them to a user with a scope.
 pub(super) async fn ask(env: &Environment) -> Result<Cluster, CtlError> {
     let mut cluster = Cluster::ask_within_scope(env).await?;
-    cluster.handlers.forbidden.take().map_or(Ok(cluster), Err)
+    cluster.handlers_forbidden.take().map_or(Ok(cluster), Err)
 }
 
 /// `None` if the directory does not answer.

@@ -1,13 +1,7 @@
 //! `isxctl health`: findings, each with a code that stays, and what to do about it.
 pub(crate) mod findings;
-pub(crate) mod handlers;
-pub(crate) mod hosts;
-mod network;
-pub(crate) mod nodes;
-pub(crate) mod rules;
-mod schemas;
-mod shards;
-mod waits;
+
+pub(crate) use isx_health::findings::{handlers, hosts, nodes, raise_quota, rules};
 
 use std::time::Duration;
 
@@ -53,13 +47,6 @@ impl HealthArgs {
     pub(crate) fn is_change(&self) -> bool {
         self.mute.is_some() || self.unmute.is_some()
     }
-}
-
-pub(crate) fn raise_quota(service: &str) -> String {
-    command!(
-        "delete entities, or run `isxctl quota set --service {} --size SIZE`",
-        service
-    )
 }
 
 fn find_code(text: &str) -> Result<&'static (&'static str, &'static str), CtlError> {
@@ -131,7 +118,7 @@ pub(crate) async fn run(env: &Environment, args: HealthArgs) -> Ended {
         _ => env.print_listing(&listing)?,
     };
     Ok(if args.exit_code {
-        Severity::exit(worst)
+        findings::exit_code(worst)
     } else {
         exit::OK
     })

@@ -28,8 +28,9 @@ const FUTURE: Levels = (NEWEST + 1, NEWEST, NEWEST);
 /// n1 leads the directory.
 fn cluster(nodes: [Levels; 3]) -> Cluster {
     let mut cluster = sample::cluster();
-    for (node, (supported, fenced, active)) in cluster.nodes.iter_mut().zip(nodes) {
-        let status = cluster.answered.get_mut(&node.id).expect("it answers");
+    let survey = &mut *cluster;
+    for (node, (supported, fenced, active)) in survey.nodes.iter_mut().zip(nodes) {
+        let status = survey.answered.get_mut(&node.id).expect("it answers");
         node.version = match supported {
             1 => "0.1.0",
             NEWEST => env!("CARGO_PKG_VERSION"),

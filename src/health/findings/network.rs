@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::hosts::Diagnosis;
-use crate::link::Cluster;
+use crate::Survey;
 use isx_protocol::id::NodeId;
 use isx_protocol::observation::{Observation, Reach};
 use isx_protocol::waits::some_of;
@@ -22,7 +22,7 @@ pub(super) fn host_name(address: &str) -> Option<&str> {
 
 /// The faulty paths that are put down to this node, each with its figure. A path counts for the end that has more faulty paths.
 fn blamed(
-    cluster: &Cluster,
+    cluster: &Survey,
     node: NodeId,
     faulty: impl Fn(Observation) -> Option<(NodeId, u64)>,
 ) -> BTreeMap<NodeId, u64> {
@@ -43,7 +43,7 @@ fn blamed(
 }
 
 /// A fault of the paths between this node and its peers, with its code.
-pub(super) fn between_nodes(cluster: &Cluster, node: NodeId) -> Option<(&'static str, Diagnosis)> {
+pub(super) fn between_nodes(cluster: &Survey, node: NodeId) -> Option<(&'static str, Diagnosis)> {
     let name = cluster.node_name(node);
     let names = |paths: &BTreeMap<NodeId, u64>| some_of(paths.keys().map(|&other| cluster.node_name(other)));
     let narrow = blamed(cluster, node, |seen| match seen {
@@ -77,7 +77,7 @@ pub(super) fn between_nodes(cluster: &Cluster, node: NodeId) -> Option<(&'static
 }
 
 /// For a node that answers its peers, but not this machine.
-pub(super) fn from_this_machine(cluster: &Cluster, node: NodeId) -> Option<Diagnosis> {
+pub(super) fn from_this_machine(cluster: &Survey, node: NodeId) -> Option<Diagnosis> {
     let (relay, name) = (cluster.relayed.get(&node)?, cluster.node_name(node));
     let address = &cluster.nodes.iter().find(|info| info.id == node)?.address;
     let is_other = relay.why.contains("another ");
@@ -111,7 +111,7 @@ pub(super) fn dns_remedy(host: &str) -> String {
 }
 
 /// What this machine and the peers find at the address of a node.
-pub(super) fn probes(cluster: &Cluster, node: NodeId) -> Vec<Reach> {
+pub(super) fn probes(cluster: &Survey, node: NodeId) -> Vec<Reach> {
     let of_peers = cluster.observations().filter_map(|(_, seen)| match seen {
         Observation::PeerProbed { node: probed, reach } if probed == node => Some(reach),
         _ => None,
@@ -120,7 +120,7 @@ pub(super) fn probes(cluster: &Cluster, node: NodeId) -> Vec<Reach> {
 }
 
 /// The peers that cannot resolve the name of this node.
-pub(super) fn unresolved_on(cluster: &Cluster, node: NodeId) -> BTreeSet<String> {
+pub(super) fn unresolved_on(cluster: &Survey, node: NodeId) -> BTreeSet<String> {
     let unresolved = Observation::PeerProbed {
         node,
         reach: Reach::Unresolved,

@@ -1,12 +1,12 @@
 //! Findings about single nodes: those that this machine cannot reach, newcomers, crashes, and settings that differ.
 use std::collections::BTreeMap;
 
-use super::findings::{Found, Severity};
 use super::hosts::{self, Diagnosis};
 use super::network;
-use crate::link::Cluster;
-use crate::render::shell::command;
-use crate::render::text::{counted, span};
+use super::{Found, Severity};
+use crate::Survey;
+use crate::command;
+use crate::text::{counted, span};
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::Setting;
 use isx_protocol::observation::Observation;
@@ -23,7 +23,7 @@ const INDIVIDUAL: [&str; 6] = ["cluster.", "node.", "tls.", "dev.", "http.key", 
 /// Of these it matters only whether they are set.
 const ADDRESSES: [&str; 4] = ["http.listen", "http.plain", "http.certificate", "telemetry.otlp"];
 
-pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+pub(super) fn look(cluster: &Survey, found: &mut Found) {
     for node in &cluster.nodes {
         for (code, severity, Diagnosis { what, remedy }) in of_node(cluster, node) {
             found.add(code, severity, None, format!("{} {what}", node.name), remedy);
@@ -32,7 +32,7 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
     settings(cluster, found);
 }
 
-pub(crate) fn of_node(cluster: &Cluster, node: &NodeInfo) -> Vec<(&'static str, Severity, Diagnosis)> {
+pub fn of_node(cluster: &Survey, node: &NodeInfo) -> Vec<(&'static str, Severity, Diagnosis)> {
     // A fault of the node's own network explains why this machine does not reach it either.
     let unreachable =
         network::from_this_machine(cluster, node.id).filter(|_| hosts::reported(cluster, node.id).is_none());
@@ -47,7 +47,7 @@ pub(crate) fn of_node(cluster: &Cluster, node: &NodeInfo) -> Vec<(&'static str, 
         .collect()
 }
 
-fn newcomer(cluster: &Cluster, node: &NodeInfo) -> Option<(&'static str, Severity, Diagnosis)> {
+fn newcomer(cluster: &Survey, node: &NodeInfo) -> Option<(&'static str, Severity, Diagnosis)> {
     if !hosts::is_newcomer(node) || cluster.answered.contains_key(&node.id) {
         return None;
     }
@@ -65,7 +65,7 @@ fn newcomer(cluster: &Cluster, node: &NodeInfo) -> Option<(&'static str, Severit
 }
 
 /// The faults that have ended the node's runs since its last clean stop, each with its time, oldest first.
-pub(crate) fn exits(status: &NodeStatus) -> Vec<(u64, String)> {
+pub fn exits(status: &NodeStatus) -> Vec<(u64, String)> {
     let exits = Observation::all_of(status).filter_map(|seen| match seen {
         Observation::Exited { why, at_ms } => Some((at_ms, why)),
         _ => None,
@@ -103,7 +103,7 @@ fn comparable(setting: &Setting) -> Option<&str> {
     }
 }
 
-fn settings(cluster: &Cluster, found: &mut Found) {
+fn settings(cluster: &Survey, found: &mut Found) {
     let mut by_key: BTreeMap<&str, BTreeMap<&str, Vec<NodeId>>> = BTreeMap::new();
     for (&node, settings) in &cluster.settings {
         for (setting, value) in settings

@@ -3,7 +3,7 @@ use serde_json::Value;
 
 /// One part of a sum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub enum Part {
     /// As the one who counts it says.
     Told(u64),
     /// As a copy has it while no replica leads; it may be some writes behind.
@@ -14,7 +14,7 @@ pub(crate) enum Part {
 
 /// A sum, and how much of it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Amount {
+pub enum Amount {
     /// All parts were told.
     Exactly(u64),
     /// All parts are there, some from copies that may be behind.
@@ -27,7 +27,7 @@ pub(crate) enum Amount {
 
 impl Amount {
     /// The sum of these parts.
-    pub(crate) fn sum(parts: impl IntoIterator<Item = Part>) -> Self {
+    pub fn sum(parts: impl IntoIterator<Item = Part>) -> Self {
         let (mut told, mut copied, mut is_about, mut is_whole) = (0, 0, false, true);
         for part in parts {
             match part {
@@ -45,12 +45,12 @@ impl Amount {
     }
 
     /// What was counted, where others may have more.
-    pub(crate) fn at_least(n: u64) -> Self {
+    pub fn at_least(n: u64) -> Self {
         if n == 0 { Self::Unknown } else { Self::AtLeast(n) }
     }
 
     /// The number without how sure it is; `None` where nothing is known.
-    pub(crate) fn known(self) -> Option<u64> {
+    pub fn known(self) -> Option<u64> {
         match self {
             Self::Exactly(n) | Self::About(n) | Self::AtLeast(n) => Some(n),
             Self::Unknown => None,
@@ -58,12 +58,12 @@ impl Amount {
     }
 
     /// Whether all parts were told.
-    pub(crate) fn is_exact(self) -> bool {
+    pub fn is_exact(self) -> bool {
         matches!(self, Self::Exactly(_))
     }
 
     /// For people, with the number written by `show`.
-    pub(crate) fn text(self, show: impl Fn(u64) -> String) -> String {
+    pub fn text(self, show: impl Fn(u64) -> String) -> String {
         match self {
             Self::Exactly(n) => show(n),
             Self::About(n) => format!("about {}", show(n)),
@@ -74,7 +74,7 @@ impl Amount {
 }
 
 /// A size or count for people, with `~` in front if it is an estimate.
-pub(crate) fn marked(figure: impl std::fmt::Display, is_estimate: bool) -> String {
+pub fn marked(figure: impl std::fmt::Display, is_estimate: bool) -> String {
     format!("{}{figure}", if is_estimate { "~" } else { "" })
 }
 

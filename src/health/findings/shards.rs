@@ -1,17 +1,17 @@
 //! What is wrong with shards, and what operators have laid down for them.
 use std::collections::BTreeMap;
 
-use super::findings::{Found, Severity};
 use super::hosts;
-use crate::link::{Cluster, ShardHealth};
-use crate::render::shell::command;
-use crate::render::text::{span, timestamp};
+use super::{Found, Severity};
+use crate::command;
+use crate::text::span;
+use crate::{ShardHealth, Survey};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::schema::rebuild;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
 
-pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+pub(super) fn look(cluster: &Survey, found: &mut Found) {
     let shards = cluster.in_order();
     let in_state = |state: &str| shards.iter().filter(|shard| shard.state() == state).collect::<Vec<_>>();
     states(cluster, &in_state, found);
@@ -52,7 +52,7 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
 }
 
 /// States that follow from which copies answer.
-fn states<'a>(cluster: &Cluster, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<'a>>, found: &mut Found) {
+fn states<'a>(cluster: &Survey, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<'a>>, found: &mut Found) {
     let no_quorum = match cluster
         .down()
         .all(|(node, _)| hosts::is_known_to_be_down(cluster, node))
@@ -94,7 +94,7 @@ fn states<'a>(cluster: &Cluster, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<
 }
 
 /// Reports keys that no shard holds. A silent node may know a shard that the others have not heard of yet.
-fn uncovered(cluster: &Cluster, found: &mut Found) {
+fn uncovered(cluster: &Survey, found: &mut Found) {
     if !cluster.silent.is_empty() {
         return;
     }
@@ -162,7 +162,7 @@ fn leaderless(electing: &[&ShardHealth<'_>], found: &mut Found) {
 /// Elections usually take less than a second, and a few seconds after a start. Unit: ms.
 const ELECTION_MS_MAX: u64 = 5_000;
 
-fn few_copies(cluster: &Cluster, shards: &[ShardHealth<'_>], found: &mut Found) {
+fn few_copies(cluster: &Survey, shards: &[ShardHealth<'_>], found: &mut Found) {
     let members = cluster.nodes.iter();
     let members = members.filter(|node| node.membership == Membership::Active).count();
     let mut alone: BTreeMap<&str, Vec<&ShardHealth<'_>>> = BTreeMap::new();
@@ -184,7 +184,7 @@ fn few_copies(cluster: &Cluster, shards: &[ShardHealth<'_>], found: &mut Found) 
 /// Copies with which one node may be lost.
 const COPIES_USUAL: usize = 3;
 
-fn frozen(cluster: &Cluster, shard: &ShardDescriptor, found: &mut Found) {
+fn frozen(cluster: &Survey, shard: &ShardDescriptor, found: &mut Found) {
     let Some(frozen) = shard
         .frozen
         .filter(|frozen| frozen.ends_ms > cluster.as_of_ms && !shard.is_restoring())
@@ -195,7 +195,7 @@ fn frozen(cluster: &Cluster, shard: &ShardDescriptor, found: &mut Found) {
     let what = format!(
         "{}: an operator froze it: writes are refused until {}, for {left}; do not thaw it if a standby was promoted",
         shard.id,
-        timestamp(frozen.ends_ms)
+        (cluster.timestamp)(frozen.ends_ms)
     );
     found.add(
         "SHARD_FROZEN",

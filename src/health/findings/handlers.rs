@@ -1,24 +1,24 @@
 //! Findings for handlers whose messages cannot proceed.
-use super::findings::{Found, Severity};
-use crate::link::Cluster;
-use crate::render::shell::command;
-use crate::render::text::counted;
+use super::{Found, Severity};
+use crate::Survey;
+use crate::command;
+use crate::text::counted;
 use isx_protocol::inbox::HandlerStats;
 
-pub(crate) const NO_WORKER: &str = "NO_WORKER";
-pub(crate) const PARKED: &str = "HANDLER_PARKED";
-pub(crate) const START_A_WORKER: &str = "start a worker for this handler";
+pub const NO_WORKER: &str = "NO_WORKER";
+pub const PARKED: &str = "HANDLER_PARKED";
+pub const START_A_WORKER: &str = "start a worker for this handler";
 
-pub(crate) fn lacks_worker(stats: &HandlerStats) -> bool {
+pub fn lacks_worker(stats: &HandlerStats) -> bool {
     stats.waiting > 0 && !stats.has_worker
 }
 
-fn amount(cluster: &Cluster, stats: &HandlerStats, count: u64, word: &str) -> String {
+fn amount(cluster: &Survey, stats: &HandlerStats, count: u64, word: &str) -> String {
     let bound = if cluster.is_complete(stats) { "" } else { "at least " };
     format!("{bound}{}", counted(count as usize, word))
 }
 
-pub(crate) fn no_worker(cluster: &Cluster, stats: &HandlerStats) -> String {
+pub fn no_worker(cluster: &Survey, stats: &HandlerStats) -> String {
     format!(
         "no worker for {}, which has {}",
         stats.name,
@@ -26,7 +26,7 @@ pub(crate) fn no_worker(cluster: &Cluster, stats: &HandlerStats) -> String {
     )
 }
 
-pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+pub(super) fn look(cluster: &Survey, found: &mut Found) {
     for stats in cluster.handlers.merged() {
         if lacks_worker(&stats) {
             let since_ms = stats

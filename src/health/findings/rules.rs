@@ -1,22 +1,22 @@
 //! Placement rules that the cluster cannot meet. Nodes that are merely down count as available: they have findings of their own.
 use std::collections::BTreeSet;
 
-use super::findings::{Found, Severity};
-use crate::link::Cluster;
-use crate::render::shell::command;
+use super::{Found, Severity};
+use crate::Survey;
+use crate::command;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::operator::PlacementRule;
 use isx_protocol::shard_map::ShardDescriptor;
 
-pub(crate) struct Unmet<'a> {
-    pub(crate) rule: &'a PlacementRule,
+pub struct Unmet<'a> {
+    pub rule: &'a PlacementRule,
     /// Continues `rule NAME`.
-    pub(crate) what: String,
-    pub(crate) remedy: String,
+    pub what: String,
+    pub remedy: String,
 }
 
 /// The rules of these shards that cannot be met, each once.
-pub(crate) fn unmet<'a>(cluster: &'a Cluster, shards: impl Iterator<Item = &'a ShardDescriptor>) -> Vec<Unmet<'a>> {
+pub fn unmet<'a>(cluster: &'a Survey, shards: impl Iterator<Item = &'a ShardDescriptor>) -> Vec<Unmet<'a>> {
     let nodes = Vec::from_iter(cluster.nodes.iter().filter(|node| node.stays()));
     let zones = BTreeSet::from_iter(nodes.iter().map(|node| &node.zone));
     let mut all: Vec<Unmet<'_>> = Vec::new();
@@ -69,7 +69,7 @@ pub(crate) fn unmet<'a>(cluster: &'a Cluster, shards: impl Iterator<Item = &'a S
     all
 }
 
-pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+pub(super) fn look(cluster: &Survey, found: &mut Found) {
     for Unmet { rule, what, remedy } in unmet(cluster, cluster.shards.values()) {
         found.add(
             "RULE_UNMET",

@@ -1,8 +1,8 @@
 //! Why a node cannot be reached, and what ends that. `health` and `why` share these diagnoses.
 use super::network::{self, SMALL_MTU, dns_remedy, host_name, raise_mtu};
-use crate::link::Cluster;
-use crate::render::shell::command;
-use crate::render::text::span;
+use crate::Survey;
+use crate::command;
+use crate::text::span;
 use isx_protocol::id::NodeId;
 use isx_protocol::member::{GIVEN_UP_STORE, is_loopback, is_same_address};
 use isx_protocol::observation::{ASKED_TO_STOP, Observation, Reach};
@@ -11,7 +11,7 @@ use isx_protocol::waits::{Object, WaitCode, some_of};
 
 /// The codes of [`reported`], the most specific one first. The text of a node's finding with one of them starts with the id of the node
 /// that it is about.
-pub(crate) const CODES: [&str; 5] = [
+pub const CODES: [&str; 5] = [
     "DATA_MISSING",
     "ADDRESS_UNREACHABLE",
     "ADDRESS_CHANGED",
@@ -19,20 +19,20 @@ pub(crate) const CODES: [&str; 5] = [
     "PACKET_LOSS",
 ];
 
-pub(crate) struct Diagnosis {
+pub struct Diagnosis {
     /// Continues the node's name.
-    pub(crate) what: String,
-    pub(crate) remedy: String,
+    pub what: String,
+    pub remedy: String,
 }
 
-fn finding_about(cluster: &Cluster, code: &str, node: NodeId) -> Option<String> {
+fn finding_about(cluster: &Survey, code: &str, node: NodeId) -> Option<String> {
     let start = format!("{code} {node} ");
     let mut findings = cluster.answered.values().flat_map(|status| &status.findings);
     findings.find_map(|text| Some(text.strip_prefix(&start)?.to_owned()))
 }
 
 /// What the nodes report about this one, with its code.
-pub(crate) fn reported(cluster: &Cluster, node: NodeId) -> Option<(&'static str, Diagnosis)> {
+pub fn reported(cluster: &Survey, node: NodeId) -> Option<(&'static str, Diagnosis)> {
     let name = cluster.node_name(node);
     let Some((code, what)) = CODES
         .into_iter()
@@ -60,23 +60,23 @@ pub(crate) fn reported(cluster: &Cluster, node: NodeId) -> Option<(&'static str,
     Some((code, Diagnosis { what, remedy }))
 }
 
-fn is_refused(cluster: &Cluster, node: NodeId) -> bool {
+fn is_refused(cluster: &Survey, node: NodeId) -> bool {
     let mut waits = cluster.waits();
     waits.any(|(_, wait)| wait.code == WaitCode::NodeRefused && wait.of == Object::Node(node))
 }
 
-fn is_given_up(cluster: &Cluster, node: NodeId) -> bool {
+fn is_given_up(cluster: &Survey, node: NodeId) -> bool {
     let mut nodes = cluster.nodes.iter();
     nodes.any(|info| info.id == node && info.store_id == GIVEN_UP_STORE)
 }
 
 /// Whether the node itself has shown that it lacks its data, or an operator has given it up. Silence shows neither.
-fn has_lost_data(cluster: &Cluster, node: NodeId) -> bool {
+fn has_lost_data(cluster: &Survey, node: NodeId) -> bool {
     is_given_up(cluster, node) || is_refused(cluster, node) || finding_about(cluster, "DATA_MISSING", node).is_some()
 }
 
 /// What to do about a node whose data is lost.
-pub(crate) fn replacement(cluster: &Cluster, name: &str) -> String {
+pub fn replacement(cluster: &Survey, name: &str) -> String {
     let old = cluster.nodes.iter().find(|node| node.name == name);
     match old.and_then(|old| successor(cluster, old)) {
         _ if cluster.in_order().iter().any(|shard| shard.tolerance() < 0) => restore_quorum(cluster),
@@ -86,7 +86,7 @@ pub(crate) fn replacement(cluster: &Cluster, name: &str) -> String {
 }
 
 /// Names `isxctl recover` only if the nodes that have shown lost data leave some shard without a majority.
-pub(crate) fn restore_quorum(cluster: &Cluster) -> String {
+pub fn restore_quorum(cluster: &Survey) -> String {
     let lost = Vec::from_iter(cluster.silent.keys().filter(|&&node| has_lost_data(cluster, node)));
     let is_beyond_repair = cluster.shards.values().any(|shard| {
         let voters = || shard.replicas.iter().filter(|replica| replica.role.votes());
@@ -124,7 +124,7 @@ pub(super) fn is_newcomer(node: &NodeInfo) -> bool {
 }
 
 /// The newcomer that has taken this node's address.
-fn successor<'c>(cluster: &'c Cluster, old: &NodeInfo) -> Option<&'c NodeInfo> {
+fn successor<'c>(cluster: &'c Survey, old: &NodeInfo) -> Option<&'c NodeInfo> {
     let mut others = cluster.nodes.iter().filter(|new| new.id != old.id && is_newcomer(new));
     others.find(|new| is_same_address(&new.address, &old.address))
 }
@@ -137,7 +137,7 @@ pub(super) fn next_for_newcomer(node: &NodeInfo) -> String {
 }
 
 /// For a node that has joined, and has never run as a member.
-pub(super) fn of_newcomer(cluster: &Cluster, node: &NodeInfo) -> Diagnosis {
+pub(super) fn of_newcomer(cluster: &Survey, node: &NodeInfo) -> Diagnosis {
     let (cause, remedy) = match network::probes(cluster, node.id).contains(&Reach::HostOnly) {
         true => (String::new(), next_for_newcomer(node)),
         false => by_probes(cluster, node),
@@ -149,7 +149,7 @@ pub(super) fn of_newcomer(cluster: &Cluster, node: &NodeInfo) -> Diagnosis {
 }
 
 /// The latest reason that a peer has heard from this node, and its age.
-fn last_words(cluster: &Cluster, node: NodeId) -> Option<(u64, String)> {
+fn last_words(cluster: &Survey, node: NodeId) -> Option<(u64, String)> {
     let heard = cluster.observations().filter_map(|(_, seen)| match seen {
         Observation::PeerStopped {
             node: stopped,
@@ -162,14 +162,14 @@ fn last_words(cluster: &Cluster, node: NodeId) -> Option<(u64, String)> {
 }
 
 /// Whether the node's own words or its host show that it does not run. Otherwise it may be serving beyond a partition.
-pub(super) fn is_known_to_be_down(cluster: &Cluster, node: NodeId) -> bool {
+pub(super) fn is_known_to_be_down(cluster: &Survey, node: NodeId) -> bool {
     last_words(cluster, node).is_some()
         || has_lost_data(cluster, node)
         || network::probes(cluster, node).contains(&Reach::Closed)
 }
 
 /// For a node that has answered neither isxctl nor, through it, a peer.
-pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
+pub fn silence(cluster: &Survey, node: NodeId, why: &str) -> Diagnosis {
     let name = cluster.node_name(node);
     let info = cluster.nodes.iter().find(|info| info.id == node);
     let findings = cluster.answered.values().flat_map(|status| &status.findings);
@@ -215,7 +215,7 @@ pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
 }
 
 /// The remedy, if another process answers at the node's address.
-fn other_occupant(cluster: &Cluster, node: &NodeInfo, why: &str) -> Option<String> {
+fn other_occupant(cluster: &Survey, node: &NodeInfo, why: &str) -> Option<String> {
     let NodeInfo { name, address, .. } = node;
     let is_foreign = ["another authority", "another cluster", "BadSignature"]
         .iter()
@@ -236,7 +236,7 @@ fn other_occupant(cluster: &Cluster, node: &NodeInfo, why: &str) -> Option<Strin
 }
 
 /// For a node that has said why it stopped, unless it has been started since.
-fn stopped(cluster: &Cluster, node: &NodeInfo) -> Option<Diagnosis> {
+fn stopped(cluster: &Survey, node: &NodeInfo) -> Option<Diagnosis> {
     let is_running = matches!(cluster.ports.get(&node.id), Some(Reach::Answers | Reach::OnlySmall));
     let (ago_ms, why) = last_words(cluster, node.id).filter(|_| !is_running)?;
     Some(Diagnosis {
@@ -249,13 +249,13 @@ fn stopped(cluster: &Cluster, node: &NodeInfo) -> Option<Diagnosis> {
 }
 
 /// Whether a peer has just heard from a node that is silent to this machine.
-fn is_heard(cluster: &Cluster, node: NodeId) -> bool {
+fn is_heard(cluster: &Survey, node: NodeId) -> bool {
     let mut peers = cluster.answered.values().flat_map(|status| &status.peers);
     let is_recent = peers.any(|peer| peer.node == node && peer.heard_ms_ago.is_some_and(|ms| ms < 1_000));
     is_recent && cluster.ports.get(&node) == Some(&Reach::Silent)
 }
 
-fn by_probes(cluster: &Cluster, node: &NodeInfo) -> (String, String) {
+fn by_probes(cluster: &Survey, node: &NodeInfo) -> (String, String) {
     let (NodeInfo { name, address, .. }, probes) = (node, network::probes(cluster, node.id));
     let (start, host) = (format!("start isxd on {name}"), host_name(address));
     let unresolved = network::unresolved_on(cluster, node.id);
@@ -300,6 +300,6 @@ fn by_probes(cluster: &Cluster, node: &NodeInfo) -> (String, String) {
 }
 
 /// Whether the node has rejected isxctl's certificate for its dates. Other nodes have accepted it, or there would be no diagnosis.
-pub(crate) fn has_wrong_clock(why: &str) -> bool {
+pub fn has_wrong_clock(why: &str) -> bool {
     why.contains("the node was shown an expired certificate")
 }

@@ -1,10 +1,10 @@
 //! Findings for whatever waits longer than it should.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::findings::{Found, Severity};
 use super::hosts;
-use crate::link::Cluster;
-use crate::render::shell::command;
+use super::{Found, Severity};
+use crate::Survey;
+use crate::command;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
 
 /// The finding of an overdue wait; `None` where another one reports it. A new code must be decided here.
@@ -23,7 +23,7 @@ fn finding_of(code: WaitCode) -> Option<(&'static str, Severity)> {
     }
 }
 
-pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+pub(super) fn look(cluster: &Survey, found: &mut Found) {
     let is_down = |object: &Object| matches!(object, Object::Node(node) if !cluster.answered.contains_key(node) || hosts::reported(cluster, *node).is_some());
     let mut by_code: BTreeMap<WaitCode, Vec<&Wait>> = BTreeMap::new();
     for (_, wait) in cluster.waits().filter(|(_, wait)| wait.is_overdue()) {

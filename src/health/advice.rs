@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 68] = [
+pub const CODES: [(&str, &str); 68] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -406,7 +406,7 @@ pub(crate) const CODES: [(&str, &str); 68] = [
 ];
 
 /// Findings of a node about lost or unverified data. Their explanation is the next step.
-pub(crate) const OF_RECOVERY: [&str; 6] = [
+pub const OF_RECOVERY: [&str; 6] = [
     "WRITES_LOST",
     "DATA_DELETED",
     "LOSS_ACCEPTED",
@@ -416,7 +416,7 @@ pub(crate) const OF_RECOVERY: [&str; 6] = [
 ];
 
 /// Findings that nodes report as waits under another word.
-pub(crate) const AS_WAITS: [(&str, WaitCode); 7] = [
+pub const AS_WAITS: [(&str, WaitCode); 7] = [
     ("NODE_DOWN", WaitCode::NodeSilent),
     ("SHARD_NO_QUORUM", WaitCode::NoQuorum),
     ("SHARD_NO_LEADER", WaitCode::Election),
@@ -427,7 +427,7 @@ pub(crate) const AS_WAITS: [(&str, WaitCode); 7] = [
 ];
 
 /// The wait that a finding is reported as.
-pub(crate) fn wait_of(finding: &str) -> Option<WaitCode> {
+pub fn wait_of(finding: &str) -> Option<WaitCode> {
     let renamed = AS_WAITS
         .iter()
         .find(|(known, _)| *known == finding)
@@ -436,7 +436,7 @@ pub(crate) fn wait_of(finding: &str) -> Option<WaitCode> {
 }
 
 /// Every code, with what it means.
-pub(crate) fn codes() -> &'static [(&'static str, &'static str)] {
+pub fn codes() -> &'static [(&'static str, &'static str)] {
     &CODES
 }
 

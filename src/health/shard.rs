@@ -1,7 +1,7 @@
 //! How a shard is, from what the nodes that answered say of their copies.
 use std::collections::BTreeMap;
 
-use super::Cluster;
+use super::Survey;
 use super::amount::Part;
 use isx_protocol::ShardCounters;
 use isx_protocol::id::{NodeId, ShardId};
@@ -10,15 +10,15 @@ use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
 
 /// How one shard is.
-pub(crate) struct ShardHealth<'a> {
-    pub(crate) shard: &'a ShardDescriptor,
+pub struct ShardHealth<'a> {
+    pub shard: &'a ShardDescriptor,
     /// The status of the copy that leads, as it sees itself. `None` also where a copy says that it leads and no majority answers: it
     /// may only remember.
-    pub(crate) leader: Option<(NodeId, &'a ReplicaStatus)>,
+    pub leader: Option<(NodeId, &'a ReplicaStatus)>,
     /// Voters.
-    pub(crate) voters: usize,
+    pub voters: usize,
     /// Voters that answered and are sound.
-    pub(crate) up: usize,
+    pub up: usize,
     /// Quarantined voters that answered. They still vote and store entries.
     quarantined: usize,
     /// Voters whose files were deleted. They serve until their node stops.
@@ -32,19 +32,19 @@ pub(crate) struct ShardHealth<'a> {
     /// The copy with the most entries applied, of those that answered.
     furthest: Option<&'a ReplicaStatus>,
     /// Its size and entity count are estimates, because it has not been recounted since a split.
-    pub(crate) is_estimate: bool,
+    pub is_estimate: bool,
     /// The deleted entities that it keeps and their bytes, if its leader counts them.
-    pub(crate) deleted: Option<(u64, u64)>,
+    pub deleted: Option<(u64, u64)>,
     /// It speaks for the shard also without a majority.
     takes_stale: bool,
     /// Its service is being dropped.
     is_closing: bool,
     /// Entries that the slowest copy is behind its leader; `None` where no replica leads.
-    pub(crate) lag: Option<u64>,
+    pub lag: Option<u64>,
     /// For how long no copy that answered has known a leader; `None` while one does. Unit: ms.
-    pub(crate) leaderless_ms: Option<u64>,
+    pub leaderless_ms: Option<u64>,
     /// The copy that says so is as old as that: what was before, it does not know.
-    pub(crate) is_leaderless_longer: bool,
+    pub is_leaderless_longer: bool,
 }
 
 impl ShardHealth<'_> {
@@ -53,7 +53,7 @@ impl ShardHealth<'_> {
     }
 
     /// Voters that may still go before the shard refuses writes; negative: it does already.
-    pub(crate) fn tolerance(&self) -> i64 {
+    pub fn tolerance(&self) -> i64 {
         let spare = (self.up + self.absent + self.untold) as i64 - (self.majority() + self.cut_off) as i64;
         // A leader needs no links between its followers.
         let followers = if self.leader.is_some() { self.cut_off } else { 0 };
@@ -62,12 +62,12 @@ impl ShardHealth<'_> {
     }
 
     /// Whether the shard has a sound voter, but a majority only with quarantined ones.
-    pub(crate) fn needs_quarantined(&self) -> bool {
+    pub fn needs_quarantined(&self) -> bool {
         let sound = self.up + self.untold;
         (1..self.majority()).contains(&sound) && sound + self.quarantined >= self.majority()
     }
 
-    pub(crate) fn state(&self) -> &'static str {
+    pub fn state(&self) -> &'static str {
         if self.is_closing {
             "closing"
         } else if self.tolerance() < 0 {
@@ -88,7 +88,7 @@ impl ShardHealth<'_> {
     }
 
     /// What the shard holds: as its leader says, or a copy while there is none. Without a majority it is unknown.
-    pub(crate) fn held(&self, of: fn(&ReplicaStatus) -> u64) -> Part {
+    pub fn held(&self, of: fn(&ReplicaStatus) -> u64) -> Part {
         match (self.leader, self.furthest) {
             (Some((_, status)), _) => Part::Told(of(status)),
             (None, Some(copy)) if self.tolerance() >= 0 || self.takes_stale => Part::Copied(of(copy)),
@@ -97,13 +97,13 @@ impl ShardHealth<'_> {
     }
 
     /// The copy whose sizes a list shows.
-    pub(crate) fn speaker(&self) -> Option<&ReplicaStatus> {
+    pub fn speaker(&self) -> Option<&ReplicaStatus> {
         let leader = self.leader.map(|(_, status)| status);
         leader.or(self.furthest.filter(|_| self.takes_stale))
     }
 
     /// What only a leader can count.
-    pub(crate) fn led(&self, of: fn(&ReplicaStatus) -> u64) -> Part {
+    pub fn led(&self, of: fn(&ReplicaStatus) -> u64) -> Part {
         self.leader.map_or(Part::Missing, |(_, status)| Part::Told(of(status)))
     }
 }
@@ -152,7 +152,7 @@ fn lag(all: &[(&ReplicaDescriptor, Said<'_>)], leader: &ReplicaStatus) -> u64 {
     slowest.map_or(0, |applied| leader.committed.saturating_sub(applied))
 }
 
-impl Cluster {
+impl Survey {
     /// Whether a majority of a shard's voters is on nodes that answered. Without it a copy that says that it leads may only remember.
     fn can_be_led(&self, shard: &ShardDescriptor) -> bool {
         let voters = || shard.replicas.iter().filter(|replica| replica.role.votes());
@@ -161,19 +161,19 @@ impl Cluster {
     }
 
     /// The node must have answered.
-    pub(crate) fn counters_of(&self, node: NodeId) -> &ShardCounters {
+    pub fn counters_of(&self, node: NodeId) -> &ShardCounters {
         let index = |(&node, status)| (node, ShardCounters::of(status));
         &self.counters.get_or_init(|| self.answered.iter().map(index).collect())[&node]
     }
 
     /// Whether a node has answered that its data files were deleted or moved.
-    pub(crate) fn has_lost_files(&self, node: NodeId) -> bool {
+    pub fn has_lost_files(&self, node: NodeId) -> bool {
         let mut findings = self.answered.get(&node).into_iter().flat_map(|status| &status.findings);
         findings.any(|text| text.starts_with(DATA_DELETED))
     }
 
     /// The copy that leads each shard that has a leader, with its node.
-    pub(crate) fn leaders(&self) -> BTreeMap<ShardId, (NodeId, &ReplicaStatus)> {
+    pub fn leaders(&self) -> BTreeMap<ShardId, (NodeId, &ReplicaStatus)> {
         let copies = self.answered.iter().flat_map(|(&node, status)| {
             let leading = status.replicas.iter().filter(|copy| copy.state == "leader");
             leading.map(move |copy| (node, copy))
@@ -191,11 +191,11 @@ impl Cluster {
     }
 
     /// The map names no lanes, so this is any replica that a node with a lost lane lacks.
-    pub(crate) fn is_in_lost_lane(&self, node: NodeId, shard: ShardId) -> bool {
+    pub fn is_in_lost_lane(&self, node: NodeId, shard: ShardId) -> bool {
         matches!(said(self.answered.get(&node), shard), Said::Absent) && self.counters_of(node).has_lost_lane()
     }
 
-    pub(crate) fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
+    pub fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
         let of = |replica: &'a ReplicaDescriptor| (replica, said(self.answered.get(&replica.node), shard.id));
         let all = Vec::from_iter(shard.replicas.iter().map(of));
         let (mut quarantined, mut absent, mut untold, mut voters) = (0, 0, 0, 0);
@@ -258,7 +258,7 @@ impl Cluster {
     }
 
     /// Whether two nodes answer, and either has no connection to the other. A node that has just started may not have connected yet.
-    pub(crate) fn is_link_down(&self, one: NodeId, other: NodeId) -> bool {
+    pub fn is_link_down(&self, one: NodeId, other: NodeId) -> bool {
         let running = |node| {
             self.answered
                 .get(&node)
@@ -283,7 +283,7 @@ impl Cluster {
     }
 
     /// Zones that may still go, whichever they are, before a shard refuses writes.
-    pub(crate) fn zone_tolerance(&self, health: &ShardHealth<'_>) -> usize {
+    pub fn zone_tolerance(&self, health: &ShardHealth<'_>) -> usize {
         let mut by_zone: BTreeMap<&str, i64> = BTreeMap::new();
         let voters = health.shard.replicas.iter().filter(|replica| replica.role.votes());
         for voter in voters.filter(|voter| self.answered.contains_key(&voter.node)) {
@@ -301,7 +301,7 @@ impl Cluster {
     }
 
     /// Shards in key order, the directory first.
-    pub(crate) fn in_order(&self) -> Vec<ShardHealth<'_>> {
+    pub fn in_order(&self) -> Vec<ShardHealth<'_>> {
         let mut shards: Vec<&ShardDescriptor> = self.shards.values().collect();
         shards.sort_by(|a, b| a.range.start.cmp(&b.range.start));
         shards.into_iter().map(|shard| self.health_of(shard)).collect()

@@ -1,10 +1,10 @@
 //! Findings about stored schemas.
-use super::findings::{Found, Severity};
-use crate::command::schema_text;
-use crate::link::Cluster;
-use crate::render::shell::command;
+use super::{Found, Severity};
+use crate::Survey;
+use crate::command;
+use crate::schema_text;
 
-pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+pub(super) fn look(cluster: &Survey, found: &mut Found) {
     for schema in &cluster.schemas {
         for what in schema_text::misread(&schema.text) {
             let next = command!("isxctl schema show {}", schema.service);
