@@ -53,7 +53,7 @@ pub enum EntityCommand {
         #[arg(long, value_enum, value_name = "WHAT")]
         with: Option<With>,
         /// Read the retained version of this time: an instant such as 2026-12-28T09:00Z, or a duration such as 2h
-        #[arg(long, value_name = "TIME", value_parser = At::parse_time, conflicts_with_all = ["with", "version"])]
+        #[arg(long, value_name = "TIME|SPAN", value_parser = At::parse_time, conflicts_with_all = ["with", "version"])]
         at: Option<At>,
         /// Read this retained version
         #[arg(long, value_name = "V", conflicts_with = "with")]

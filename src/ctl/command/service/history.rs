@@ -1,7 +1,6 @@
 //! A service's `--keep-history` and `--history-max`.
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use serde_json::{Value, json};
 
 use crate::command::quota;
@@ -20,20 +19,9 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// A value, or none because the operator has turned the setting off.
 #[derive(Debug, Clone, Copy)]
-struct Setting(Option<u64>);
+pub(super) struct Setting(Option<u64>);
 
-#[derive(Debug, Clone, Args)]
-#[group(skip)]
-pub(super) struct HistoryArgs {
-    /// Retain earlier versions and timelines for this long, such as 30d, or `off`
-    #[arg(long, value_name = "SPAN", value_parser = keep, group = "ServiceArgs")]
-    keep_history: Option<Setting>,
-    /// Remove the oldest history early to stay below this size per replica, or `none`
-    #[arg(long, value_name = "SIZE", value_parser = max, group = "ServiceArgs")]
-    history_max: Option<Setting>,
-}
-
-fn keep(text: &str) -> Result<Setting, String> {
+pub(super) fn parse_keep(text: &str) -> Result<Setting, String> {
     let span = (text != "off").then(|| {
         RETENTION
             .parse(text)
@@ -42,7 +30,7 @@ fn keep(text: &str) -> Result<Setting, String> {
     Ok(Setting(span.transpose()?.map(millis)))
 }
 
-fn max(text: &str) -> Result<Setting, String> {
+pub(super) fn parse_max(text: &str) -> Result<Setting, String> {
     let bytes = (text != "none").then(|| parse_size(text).map_err(|why| format!("{why}; `none` removes the limit")));
     bytes.transpose().map(Setting)
 }
@@ -53,10 +41,15 @@ pub(super) struct HistoryChange {
     new: Option<HistoryLimit>,
 }
 
-impl HistoryArgs {
+impl HistoryChange {
     /// `None` if neither flag is given.
-    pub(super) async fn resolve(&self, client: &Client, service: &str) -> Result<Option<HistoryChange>, CtlError> {
-        if self.keep_history.is_none() && self.history_max.is_none() {
+    pub(super) async fn resolve(
+        client: &Client,
+        service: &str,
+        keep: Option<Setting>,
+        max: Option<Setting>,
+    ) -> Result<Option<Self>, CtlError> {
+        if keep.is_none() && max.is_none() {
             return Ok(None);
         }
         let old = quota::status(client)
@@ -65,20 +58,18 @@ impl HistoryArgs {
             .history
             .get(service)
             .map(|&(_, limit)| limit);
-        let keep_ms = self.keep_history.map_or(old.map(|old| old.keep_ms), |keep| keep.0);
-        let max_bytes = self.history_max.map_or(old.and_then(|old| old.max_bytes), |max| max.0);
-        if keep_ms.is_none() && self.history_max.is_some_and(|max| max.0.is_some()) {
+        let keep_ms = keep.map_or(old.map(|old| old.keep_ms), |keep| keep.0);
+        let max_bytes = max.map_or(old.and_then(|old| old.max_bytes), |max| max.0);
+        if keep_ms.is_none() && max.is_some_and(|max| max.0.is_some()) {
             return Err(CtlError::new(
                 exit::USAGE,
                 "--history-max needs a time: add --keep-history, such as 30d",
             ));
         }
         let new = keep_ms.map(|keep_ms| HistoryLimit::new(keep_ms, max_bytes));
-        Ok(Some(HistoryChange { old, new }))
+        Ok(Some(Self { old, new }))
     }
-}
 
-impl HistoryChange {
     /// The line for the operator, if there is a change.
     pub(super) fn text(&self, service: &str) -> Option<String> {
         let [old, new] =

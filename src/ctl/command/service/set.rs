@@ -1,7 +1,7 @@
 //! `service set`: how shards are cut and copied.
 use clap::Args;
 
-use super::history::{HistoryArgs, HistoryChange};
+use super::history::{self, HistoryChange, Setting};
 use super::retention::ReclaimAfter;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -44,8 +44,12 @@ pub struct ServiceArgs {
     /// Remove all traces of an entity this long after its delete, or `never`; new keys then start above version 1
     #[arg(long, value_name = "SPAN")]
     reclaim_after: Option<ReclaimAfter>,
-    #[command(flatten)]
-    history: HistoryArgs,
+    /// Retain earlier versions and timelines for this long, such as 30d, or `off`
+    #[arg(long, value_name = "SPAN", value_parser = history::parse_keep)]
+    keep_history: Option<Setting>,
+    /// Remove the oldest history early to stay below this size per replica, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = history::parse_max)]
+    history_max: Option<Setting>,
     /// Show what would change, without changing it
     #[arg(long)]
     dry_run: bool,
@@ -84,7 +88,7 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
             ask(&client, retention.insert(new.request(name)).clone()).await?;
         }
     }
-    let history = args.history.resolve(&client, name).await?;
+    let history = HistoryChange::resolve(&client, name, args.keep_history, args.history_max).await?;
     let history_request = history.as_ref().and_then(|change| change.request(name));
     if let Some(request) = &history_request {
         ask(&client, request.clone()).await?;

@@ -30,10 +30,10 @@ pub struct UndoArgs {
     #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     by: String,
     /// Undo changes from this time on: an instant such as 2026-12-28T09:10Z, or a duration such as 2h
-    #[arg(long, value_name = "TIME", value_parser = At::parse_time)]
+    #[arg(long, value_name = "TIME|SPAN", value_parser = At::parse_time)]
     since: At,
     /// Undo changes up to this time
-    #[arg(long, value_name = "TIME", value_parser = At::parse_time)]
+    #[arg(long, value_name = "TIME|SPAN", value_parser = At::parse_time)]
     until: Option<At>,
     /// Only this service, and the children that its changes have reached (repeatable)
     #[arg(long, value_name = "SERVICE")]
@@ -50,7 +50,7 @@ pub struct RevertArgs {
     #[arg(long, value_name = "VERSION")]
     to: Option<u64>,
     /// Go back to the version of this time: an instant such as 2026-12-28T09:10Z, or a duration such as 2h
-    #[arg(long, value_name = "TIME", value_parser = At::parse_time)]
+    #[arg(long, value_name = "TIME|SPAN", value_parser = At::parse_time)]
     at: Option<At>,
     /// Fail unless the entity is at this version
     #[arg(long, value_name = "V")]

@@ -17,7 +17,7 @@ pub use self::diff::{FieldChange, diff};
 use crate::change::Change;
 use crate::id::RequestId;
 use crate::key::Position;
-use crate::units::{instant_text, millis, parse_instant, parse_span};
+use crate::units::{SPAN_FORM, instant_text, millis, parse_instant, parse_span};
 
 /// How much of a message's data, or of a reply, an event keeps. Unit: bytes.
 pub const EXCERPT_BYTES_MAX: usize = 1_024;
@@ -46,13 +46,16 @@ impl At {
     /// # Errors
     /// A message that names both forms.
     pub fn parse_time(text: &str) -> Result<Self, String> {
-        let ago = parse_span(text).map(|span| Self::Ago(millis(span)));
-        let parsed = ago.or_else(|_| parse_instant(text).or_else(|_| parse_minute(text)).map(Self::Time));
-        parsed.map_err(|_| {
-            format!(
-                "`{text:.60}` is not a time: write a duration such as 2h, or an instant such as 2026-12-28T09:00:00Z"
-            )
-        })
+        match parse_span(text) {
+            // A bare number could be a version, a year or a Unix time.
+            Ok(span) if text.ends_with(char::is_alphabetic) => Ok(Self::Ago(millis(span))),
+            _ => (parse_instant(text).or_else(|_| parse_minute(text)).map(Self::Time)).map_err(|_| {
+                format!(
+                    "`{text:.60}` is not a time: write an instant with its zone, such as 2026-12-28T09:00Z; \
+                     for a duration before now, {SPAN_FORM}"
+                )
+            }),
+        }
     }
 
     /// The time that it selects, given the present one. `None` for a version. Unit: ms since 1970.
