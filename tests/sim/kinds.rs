@@ -4,7 +4,7 @@ use crate::windows;
 use isx_core::node::Hibernation;
 use isx_core::time::Span;
 use isx_sim::fault::{Fault, Plan, Sickness};
-use isx_sim::{Engine, Options};
+use isx_sim::{Engine, Options, Retains};
 
 /// Shards sleep after three idle ticks.
 pub const EAGER: Hibernation = Hibernation {
@@ -118,6 +118,8 @@ kinds! {
     FilledLanes: 6, 11;
     /// Another kind in which sessions close quickly, and many parcels arrive again after that.
     LateParcels: 9, 10;
+    /// Another kind whose services keep history, and whose streams carry every version.
+    History: 6, 8;
 }
 
 impl Kind {
@@ -285,6 +287,7 @@ impl Kind {
             Kind::FilledLanes => filled(Kind::Lanes.run(usual)),
             Kind::Pairs => crate::pairs::run(usual),
             Kind::Reclaiming => reclaiming(usual),
+            Kind::History => with_history(usual),
             Kind::Handlers => handling(usual),
             Kind::Paging => Options {
                 families: true,
@@ -408,6 +411,34 @@ fn with_late_parcels(usual: Options) -> Options {
         ..run.faults()
     };
     Options {
+        plan: Some(plan),
+        ..run
+    }
+}
+
+fn with_history(usual: Options) -> Options {
+    let mut rng = fastrand::Rng::with_seed(usual.seed);
+    let kinds = [
+        Kind::Faults,
+        Kind::Faults,
+        Kind::Forsaken,
+        Kind::Handlers,
+        Kind::Reclaiming,
+        Kind::Paging,
+        Kind::Continuous,
+        Kind::OtherBackups,
+        Kind::Upgrade,
+        Kind::Rot,
+    ];
+    let run = kinds[rng.usize(..kinds.len())].run(usual);
+    let mut plan = run.faults();
+    // Readers fall behind the list of recent changes, and replicas need snapshots.
+    plan.knobs |=
+        isx_core::knobs::tiny([&[][..], &["CHANGES_KEPT_MAX"], &["CHANGES_KEPT_MAX", "LOOK_ROWS_MAX"]][rng.usize(..3)]);
+    plan.gap_max = plan.gap_max.min(Span::secs(2));
+    Options {
+        retains: Some([Retains::Everything, Retains::Briefly, Retains::Erratically][rng.usize(..3)]),
+        follows: true,
         plan: Some(plan),
         ..run
     }

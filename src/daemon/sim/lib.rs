@@ -14,4 +14,4 @@ mod world;
 
 pub use disk::Engine;
 pub use window::{Phase, Step, Window};
-pub use world::{Failure, Options, Report, World, run, story};
+pub use world::{Failure, Options, Report, Retains, World, run, story};

@@ -342,7 +342,7 @@ impl fmt::Display for BriefRequest<'_> {
                 write!(f, "{what} {}/{} {:?}", write.service, write.key, write.condition)
             }
             Request::List { from, to, limit, .. } => write!(f, "list {from} .. {to}, {limit}"),
-            Request::Changes { ranges, wait_ms, .. } => {
+            Request::Changes { ranges, wait_ms, .. } | Request::Versions { ranges, wait_ms, .. } => {
                 write!(f, "changes, waits {wait_ms} ms:")?;
                 for since in ranges {
                     write!(f, " {} after {:?}", since.range, since.after)?;

@@ -33,6 +33,14 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("moves", sum(|run| run.operations[0] as u64), 0),
             ("merges", merges, 0),
         ],
+        Kind::History => vec![
+            ("checks of retained versions", sum(|run| run.retained[0]), 100 * runs),
+            ("checks of expired versions", sum(|run| run.retained[1]), 10 * runs),
+            ("streamed versions", sum(|run| run.followed), 20 * runs),
+            ("reported gaps", sum(|run| run.resynced), 0),
+            ("snapshots", sum(|run| run.snapshots), 0),
+            ("merges", merges, 0),
+        ],
         Kind::InPlace => vec![
             ("replaced shards", sum(|run| run.recovered[0]), runs / 2),
             ("lost writes", sum(|run| run.recovered[1]), 0),
@@ -222,6 +230,14 @@ in_parts!(continuous_backups_have_consistent_cuts: part_1 part_2 part_3 part_4 p
 fn continuous_backups_have_consistent_cuts(part: Part) {
     let reports = run_part(part, Kind::Continuous, 2_000);
     let counts = counts(Kind::Continuous, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
+}
+
+in_parts!(retained_versions_are_those_that_were_written: part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8);
+fn retained_versions_are_those_that_were_written(part: Part) {
+    let reports = run_part(part, Kind::History, 2_000);
+    let counts = counts(Kind::History, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }

@@ -25,6 +25,7 @@
 //! | S20 STILL | `still.rs` |
 //! | S21 FRESH | `operators.rs` |
 //! | S22 SHOWN | `world/views.rs`, `world/cluster_views.rs`, `world/inboxes.rs` |
+//! | S24 PAST | `past.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
@@ -59,6 +60,7 @@ mod no_fail;
 mod once;
 mod operators;
 mod parking;
+mod past;
 mod recovered;
 mod rot;
 mod same;
@@ -95,6 +97,7 @@ pub use mail::Mail;
 pub use once::Once;
 pub use operators::Operators;
 pub use parking::{Name, Parking};
+pub use past::{Past, Tapped};
 pub(crate) use recovered::Recovered;
 pub(crate) use rot::{ailing, scan_error};
 pub use same::Same;
@@ -157,6 +160,8 @@ pub enum Property {
     Shown,
     /// Nothing of a higher feature level is used before it is safe.
     Level,
+    /// Retained versions equal what was written, and none goes before its time.
+    Past,
     /// A bare majority of the nodes serves within a bound, while the others stay dead.
     Core,
     /// Every shard serves within a bound once the faults end.
@@ -185,6 +190,7 @@ impl fmt::Display for Property {
             Property::Lead => "S6 LEAD",
             Property::Log => "S7 LOG",
             Property::Level => "S23 LEVEL",
+            Property::Past => "S24 PAST",
             Property::Same => "S8 SAME",
             Property::Ver => "S9 VER",
             Property::Repl => "S12 REPL",

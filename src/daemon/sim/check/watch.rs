@@ -3,10 +3,13 @@
 //!
 //! Readers that follow every change of a service, through everything that goes wrong: nothing may be missed without a word, and
 //! nothing may go back.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Property, Violation};
+use bytes::Bytes;
+
+use super::{Past, Property, Violation};
 use isx_protocol::change::{Changed, Cursor};
+use isx_protocol::history::VersionChange;
 use isx_protocol::id::ClusterId;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::Request;
@@ -30,6 +33,17 @@ pub struct Watcher {
     pub changes: u64,
     /// Of these, how many were the last of several that are not remembered.
     pub resynced: u64,
+    /// Set if it asks for every version with its predecessor.
+    versions: Option<Versions>,
+}
+
+/// What a stream of versions has carried, by key and version.
+#[derive(Default)]
+struct Versions {
+    /// New and old documents alike.
+    documents: BTreeMap<(String, u64), Option<Bytes>>,
+    /// The versions that came after a gap.
+    gaps: BTreeSet<(String, u64)>,
 }
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -47,7 +61,23 @@ impl Watcher {
             reached_end: None,
             changes: 0,
             resynced: 0,
+            versions: None,
         }
+    }
+
+    /// The same reader, or one that asks for every version with its predecessor.
+    pub fn with_versions(mut self, is_on: bool) -> Self {
+        self.versions = is_on.then(Versions::default);
+        self
+    }
+
+    /// Starts again from the first change.
+    pub fn restart(&mut self) {
+        let versions = self.versions.take();
+        *self = Self {
+            versions,
+            ..Self::new(&self.service)
+        };
     }
 
     /// What to ask next. Now and then it forgets all that it did since it kept a token.
@@ -70,15 +100,96 @@ impl Watcher {
             // Waiting is only of use where the shard has all that is asked for.
             end: if rng.u32(..10) == 0 { &all.end } else { shard }.clone(),
         };
-        Request::Changes {
-            ranges: self.cursor.since(&range),
-            limit: rng.u32(1..40),
-            documents: rng.bool(),
-            wait_ms: match self.reached_end {
-                None => [0, 0, 40, 300, 1_500][rng.usize(..5)],
-                Some(_) => 0,
+        let (ranges, limit, documents) = (self.cursor.since(&range), rng.u32(1..40), rng.bool());
+        let wait_ms = match self.reached_end {
+            None => [0, 0, 40, 300, 1_500][rng.usize(..5)],
+            Some(_) => 0,
+        };
+        match self.versions {
+            Some(_) => Request::Versions {
+                ranges,
+                limit: if documents { limit } else { 1 + limit % 3 },
+                wait_ms,
+            },
+            None => Request::Changes {
+                ranges,
+                limit,
+                documents,
+                wait_ms,
             },
         }
+    }
+
+    /// Takes in and judges an answer with versions. Such a stream may repeat the version that it has jumped to.
+    pub fn took_versions(&mut self, answer: &Changed, items: &[VersionChange]) -> Result<(), Violation> {
+        let carried = self.versions.get_or_insert_default();
+        for item in items {
+            let (key, version) = (&item.change.key, item.change.version);
+            let bad = |text: String| {
+                Err(Violation::new(
+                    Property::Watch,
+                    format!("{}/{key}: {text}", self.service),
+                ))
+            };
+            let (known, is_absent) = self.seen.get(key).copied().unwrap_or((0, true));
+            if !answer.range.contains(&Position::new(&self.service, key))
+                || item.change.deleted == item.change.document.is_some()
+            {
+                return bad(format!("{item:?} is no change of {}", answer.range));
+            }
+            if version <= known {
+                let jumps = carried.gaps.range((key.clone(), version)..=(key.clone(), known));
+                match jumps.count() {
+                    0 => return bad(format!("version {version} came after version {known}")),
+                    _ => continue,
+                }
+            }
+            // A key that was reclaimed starts anew, with any higher version.
+            let follows = match &item.previous {
+                Some(previous) => previous.version == known || previous.version == 0 && is_absent,
+                None => version == known + 1 || is_absent && !item.change.deleted,
+            };
+            if !follows && !item.after_gap {
+                return bad(format!("version {version} came after version {known}, without a gap"));
+            }
+            let old = item.previous.iter().map(|old| (old.version, &old.document));
+            for (version, document) in old.chain([(version, &item.change.document)]) {
+                let earlier = carried
+                    .documents
+                    .entry((key.clone(), version))
+                    .or_insert_with(|| document.clone());
+                if earlier != document {
+                    return bad(format!("version {version} came as {earlier:?} and as {document:?}"));
+                }
+            }
+            carried.gaps.extend(item.after_gap.then(|| (key.clone(), version)));
+            self.seen.insert(key.clone(), (version, item.change.deleted));
+            self.changes += 1;
+            self.resynced += u64::from(item.after_gap);
+        }
+        self.advance(answer);
+        Ok(())
+    }
+
+    /// Compares the documents of a stream of versions with the truth. If all history `is_kept`, only its start may be a gap.
+    pub fn judge_versions(&self, past: &Past, is_kept: bool) -> Result<(), Violation> {
+        let Some(carried) = &self.versions else { return Ok(()) };
+        for ((key, version), document) in &carried.documents {
+            past.judge_document(&Position::new(&self.service, key), *version, document)?;
+        }
+        let is_needless = |(key, version): &&(String, u64)| {
+            is_kept
+                && past
+                    .first_recorded(&Position::new(&self.service, key))
+                    .is_some_and(|first| first <= *version)
+        };
+        carried.gaps.iter().find(is_needless).map_or(Ok(()), |(key, version)| {
+            let text = format!(
+                "{}/{key}: version {version} came after a gap, although nothing has expired",
+                self.service
+            );
+            Err(Violation::new(Property::Watch, text))
+        })
     }
 
     /// Takes in an answer, and judges it. Where the service `reclaims`, an absent key may start at any higher version.
@@ -108,8 +219,15 @@ impl Watcher {
             self.changes += 1;
             self.resynced += u64::from(answer.is_resync && version != known + 1);
         }
+        self.advance(answer);
+        Ok(())
+    }
+
+    fn advance(&mut self, answer: &Changed) {
         self.cursor.took(answer);
-        let goes_on = answer.range.start == self.next && (answer.is_all || answer.is_resync);
+        // One entity's versions can take several answers.
+        let may_be_partial = self.versions.is_some() && answer.range.end == answer.range.start.successor();
+        let goes_on = answer.range.start == self.next && (answer.is_all || answer.is_resync && !may_be_partial);
         if goes_on {
             self.next = answer.range.end.clone();
         }
@@ -117,7 +235,6 @@ impl Watcher {
             self.next = self.cursor.scope().start.clone();
             self.reached_end = self.reached_end.map(|_| true);
         }
-        Ok(())
     }
 
     /// It is to go through all keys once more, and then be done.

@@ -30,6 +30,7 @@ use isx_core::time::{Span, Time};
 use isx_protocol::activity::Sent;
 use isx_protocol::client_record::RequestIds;
 use isx_protocol::error::{Class, Code};
+use isx_protocol::history::wire::HistoryResponse;
 use isx_protocol::id::{NodeId, RequestId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{Principal, Role};
@@ -281,9 +282,9 @@ impl Client {
     }
 
     /// A client that follows all changes of a service.
-    pub fn watching(number: usize, seed: u64, service: &str) -> Self {
+    pub fn watching(number: usize, seed: u64, watcher: Watcher) -> Self {
         Self {
-            watcher: Some(Watcher::new(service)),
+            watcher: Some(watcher),
             ..Self::new(number, seed, Mode::Watch)
         }
     }
@@ -519,12 +520,24 @@ impl Client {
                 Some(watcher) => watcher.took(&changed, turn.stage.reclaims),
                 None => Ok(()),
             },
+            (Kind::Watch, Response::Retained(ref response))
+                if let (Some(watcher), HistoryResponse::Versions(changed, items)) =
+                    (&mut self.watcher, &**response) =>
+            {
+                watcher.took_versions(changed, items)
+            }
             (Kind::Watch, Response::Error(error))
                 if turn.stage.reclaims
                     && error.code == Code::NoService
-                    && let Request::Changes { ranges, .. } = request =>
+                    && let Some(watcher) = &mut self.watcher =>
             {
-                self.watcher = Some(Watcher::new(ranges[0].range.service()));
+                watcher.restart();
+                Ok(())
+            }
+            // A shard streams versions only once its upgrade is finalized. The watcher must still reach the end of the run's changes.
+            (Kind::Watch, Response::Error(error))
+                if error.code == Code::ProtocolVersion && matches!(request, Request::Versions { .. }) =>
+            {
                 Ok(())
             }
             (Kind::Map | Kind::Watch, response) => Err(unexpected(request, &response)),

@@ -367,7 +367,9 @@ pub(super) fn position_of(request: &Request) -> Option<Position> {
         Request::Write(write) if write.key.is_empty() => Some(Position::new(&write.service, &write.id.entity_key())),
         Request::Write(write) => Some(Position::new(&write.service, &write.key)),
         Request::List { from, .. } => Some(from.clone()),
-        Request::Changes { ranges, .. } => ranges.first().map(|since| since.range.start.clone()),
+        Request::Changes { ranges, .. } | Request::Versions { ranges, .. } => {
+            ranges.first().map(|since| since.range.start.clone())
+        }
         _ => None,
     }
 }

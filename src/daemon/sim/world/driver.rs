@@ -1,6 +1,7 @@
 //! What a real driver does with threads and sockets: rounds of steps, and effects carried out with delays.
 use std::collections::BTreeMap;
 
+use super::retaining::tapped;
 use super::{Event, World};
 use crate::check::judge_answer;
 use crate::check::{Property, Violation};
@@ -67,10 +68,16 @@ impl World {
             }
             self.judges.promises.hears(&input);
             self.judges.why.hears(owner.id, &input);
-            process.node.step(clock, input, &mut process.store, &mut effects);
+            let Process { node, store, .. } = process;
+            tapped(&mut self.retaining, store, |rows| {
+                node.step(clock, input, rows, &mut effects)
+            });
         }
         self.judges.turns.begins(&process.node);
-        process.node.settle(clock, &mut process.store, &mut effects);
+        let Process { node, store, .. } = process;
+        tapped(&mut self.retaining, store, |rows| {
+            node.settle(clock, rows, &mut effects)
+        });
         self.judges
             .turns
             .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;

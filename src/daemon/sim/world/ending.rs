@@ -262,6 +262,7 @@ impl World {
         self.check_ledger()?;
         self.judge_work()?;
         self.judge_residue()?;
+        self.judge_retained()?;
         judge_hedged(self.all_hedged(), |entity| self.document_of(entity))?;
         self.check_families()?;
         index_entries(&self.stage.schemas, &self.machines)?;
@@ -314,6 +315,10 @@ impl World {
             entries: index_entries(&self.stage.schemas, &self.machines).unwrap_or(0),
             quarantined: self.counts.quarantined.len(),
             verified: self.verified(),
+            retained: self
+                .retaining
+                .as_ref()
+                .map_or([0; 2], |retaining| retaining.past.counts),
             followed: self.watchers().map(|watcher| watcher.changes).sum(),
             resynced: self.watchers().map(|watcher| watcher.resynced).sum(),
             tentative: self.judges.ledger.count(),
@@ -344,7 +349,7 @@ impl World {
         }
     }
 
-    fn watchers(&self) -> impl Iterator<Item = &Watcher> {
+    pub(super) fn watchers(&self) -> impl Iterator<Item = &Watcher> {
         self.clients.iter().filter_map(|client| client.watcher.as_ref())
     }
 

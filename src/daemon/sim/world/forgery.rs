@@ -32,7 +32,7 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 || matches!(request, Request::Inbox { query, .. } if !matches!(query, InboxQuery::Extend { .. }))
                 || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None, .. } | DirectoryStep::Report { .. }))
                 || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. } | ShardStep::Journal(_) | ShardStep::ApplyCut(_) | ShardStep::Barrier))
-                || is_among("BackupNode")
+                || is_among("BackupNode Retained SearchHistory Versions")
                 || matches!(request, Request::SignCertificate { user: None, .. })
                 // A renewal reads the certificates of the CAs.
                 || *request == Request::Trust(isx_protocol::trust::TrustStep::Show)

@@ -132,7 +132,8 @@ impl World {
         for number in watchers.clone() {
             let seed = stream(options.seed, 100 + number as u64);
             let service = services[number - quiet.end];
-            world.clients.push(Client::watching(number + 1, seed, service));
+            let watcher = crate::check::Watcher::new(service).with_versions(options.retains.is_some());
+            world.clients.push(Client::watching(number + 1, seed, watcher));
         }
         for number in visitors.clone() {
             let mode = match number + 1 == visitors.end {
@@ -252,6 +253,9 @@ impl World {
             collects: options.collects,
             in_place: options.recovers.then(Default::default),
             retention_orders: 0,
+            retaining: options
+                .retains
+                .map(|how| super::retaining::Retaining::new(how, options.seed)),
             backups: Default::default(),
             lost: None,
             image: None,

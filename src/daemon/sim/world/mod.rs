@@ -59,6 +59,7 @@ mod options;
 mod quorum;
 mod reclaiming;
 mod reconfiguring;
+mod retaining;
 mod second_loss;
 mod sick;
 mod standby;
@@ -73,6 +74,7 @@ mod windows;
 
 pub use ending::{run, story};
 pub use options::{Failure, Options, Report};
+pub use retaining::Retains;
 
 /// A cluster with its clients and everything that goes wrong.
 pub struct World {
@@ -142,6 +144,7 @@ pub struct World {
     in_place: Option<in_place::InPlace>,
     /// How often reclaiming was ordered.
     retention_orders: u64,
+    retaining: Option<retaining::Retaining>,
     backups: backups::Backups,
     stragglers: stragglers::Stragglers,
     /// By client and tag.
@@ -502,6 +505,7 @@ impl World {
                 self.advance_upgrade();
                 self.change_users();
                 self.order_retention();
+                self.tend_history()?;
                 self.schedule.after(HOUSEKEEPING, Event::Housekeeping);
             }
             Event::Late(_) if self.is_healed => {}

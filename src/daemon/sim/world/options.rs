@@ -64,6 +64,8 @@ pub struct Options {
     pub recovers: bool,
     /// Services reclaim their deleted entities after a second.
     pub reclaims: bool,
+    /// Services keep history, and those who follow changes ask for every version.
+    pub retains: Option<super::Retains>,
     /// Print every line to standard error.
     pub print: bool,
 }
@@ -97,6 +99,7 @@ impl Options {
             collects: false,
             recovers: false,
             reclaims: false,
+            retains: None,
             print: false,
         }
     }
@@ -184,6 +187,8 @@ pub struct Report {
     pub cuts: [u64; 3],
     /// Of a recovery in place: replaced shards, lost writes, and pairs in doubt, with lost effects, lost causes and lost reservations.
     pub recovered: [u64; 6],
+    /// Checks of a retained version that found it, and those that found it expired.
+    pub retained: [u64; 2],
     /// Committed runs of handlers, callbacks, timers, skipped messages, and chains of more than 16 messages.
     pub handled: [u64; 5],
     /// What happened while an upgrade was being finalized.

@@ -59,7 +59,7 @@ fn level_of_command(command: &Command) -> u32 {
         {
             3
         }
-        Command::Journal(_) | Command::ApplyCut(_) => 3,
+        Command::Journal(_) | Command::ApplyCut(_) | Command::UserWrite(_) | Command::History(_) => 3,
         Command::ChosenIdWrite(..)
         | Command::Reclaim { .. }
         | Command::Close { .. }
@@ -214,6 +214,11 @@ impl World {
     }
 
     pub(super) fn send_order(&mut self, machine: usize, number: u64, order: Order) {
+        let id = RequestId(number.into());
+        self.send_as_admin(machine, number, Request::Order { order, id });
+    }
+
+    pub(super) fn send_as_admin(&mut self, machine: usize, number: u64, request: Request) {
         let asked = Input::Asked {
             session: LOOKER,
             // Nobody waits for the answer: the operator watches the nodes.
@@ -223,10 +228,7 @@ impl World {
                 role: Role::Admin,
                 ..Principal::isx()
             },
-            request: Request::Order {
-                order,
-                id: RequestId(number.into()),
-            },
+            request,
             bytes: 0,
         };
         self.input(machine, asked);
