@@ -12,6 +12,7 @@ mod files;
 mod first_release;
 mod growth;
 mod handlers;
+mod history;
 mod hosts;
 mod http;
 mod inspect;

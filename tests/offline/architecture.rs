@@ -348,6 +348,7 @@ const NEVER: &[(&str, &str)] = &[
         "state/backup/in_place/mod.rs",
         "reads the answer to an operator's request, and creates no refusal",
     ),
+    ("state/history/read.rs", "answers a read, which changes nothing"),
     ("daemon/http/entity.rs", "answers a read, which changes nothing"),
     (
         "protocol/entity/outcome.rs",

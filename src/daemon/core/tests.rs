@@ -171,6 +171,7 @@ mod rebuilds;
 mod reclaiming;
 mod recovery;
 mod refusals;
+mod retained;
 mod rights;
 mod scopes;
 mod shares;

@@ -18,7 +18,7 @@ handler.ring = { params.text.type = "string" }
 const REPORTED: u64 = 3 * isx_state::limits::REPORT_EVERY.0 / isx_state::limits::TICK.0;
 
 impl App {
-    fn order(&mut self, order: Order) -> Response {
+    pub(super) fn order(&mut self, order: Order) -> Response {
         self.requests += 1;
         let id = RequestId(self.requests << 8);
         let answer = self.cluster.ask(1, Request::Order { order, id });

@@ -9,6 +9,8 @@ use isx_protocol::activity::{ActivityFilter, Body, Sent};
 use isx_protocol::calls::Kind;
 use isx_protocol::change::Since;
 use isx_protocol::codec;
+use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch, ShardHistory};
+use isx_protocol::history::{At, EntryId, Revision};
 use isx_protocol::inbox::{self, InboxQuery, InboxResponse, Origin};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, message_rest, row_key, work_key};
 use isx_protocol::sample::names_of;
@@ -20,12 +22,15 @@ use isx_state::entity::handlers as queue;
 use isx_state::entity::messages::message::*;
 use isx_state::entity::pools::tentative::{Reservation, Sums, reservation_rest, sums_rest};
 use isx_state::entity::schemas::schema::{ChildRow, child_rest};
+use isx_state::history::row::{EntryRow, Replaced, Times, entry_key};
 use isx_state::limits::{LOOK_BYTES_MAX, LOOK_ROWS_MAX};
 
 /// Rows of each kind: a few answers' worth.
 const MANY: usize = 2 * LOOK_ROWS_MAX + 7;
 /// Entities with a large document each: as many holders.
 const LARGE: usize = 40;
+/// The shard's place in its history.
+const HISTORY: u64 = 2 * MANY as u64;
 
 fn at(key: &str) -> Position {
     Position::new("campaign", key)
@@ -113,7 +118,7 @@ fn crowded(rows: &mut BTreeMap<Bytes, Bytes>) {
         );
         rows.insert(queue::row(&busy, queue::PARKED, &(n as u128).to_be_bytes()), queued);
     }
-    rows.insert(row_key(&busy, RowKind::Head, &[]), head(true, 10));
+    add_versions(&busy, rows);
     let body = |bytes: usize| Body::Put {
         document: vec![b' '; bytes].into(),
     };
@@ -175,6 +180,37 @@ fn crowded(rows: &mut BTreeMap<Bytes, Bytes>) {
             );
         }
     }
+}
+
+/// Gives an entity a long history, whose oldest documents are large.
+fn add_versions(entity: &Position, rows: &mut BTreeMap<Bytes, Bytes>) {
+    for version in 1..=MANY as u64 {
+        let mut revision = Revision::default();
+        let bytes = if version <= LARGE as u64 { DOCUMENT_BYTES_MAX } else { 2 };
+        (revision.version, revision.updated_ms) = (version - 1, version - 1);
+        (revision.exists, revision.document) = (true, Some(vec![b' '; bytes].into()));
+        let row = EntryRow {
+            times: Times {
+                shard_ms: version,
+                wall_ms: version,
+            },
+            event: Default::default(),
+            replaced: Some(Replaced {
+                place: version,
+                revision,
+                removed: None,
+            }),
+        };
+        rows.insert(entry_key(entity, EntryId::of_version(version)), codec::encode(&row));
+    }
+    let head = Head {
+        version: MANY as u64,
+        changed_at: MANY as u64 + 1,
+        exists: true,
+        document: Bytes::from_static(b"{}"),
+        ..Head::default()
+    };
+    rows.insert(row_key(entity, RowKind::Head, &[]), head.encode());
 }
 
 /// Questions that cost as much as a read of this name can. A new read needs a line here.
@@ -306,6 +342,35 @@ fn questions(name: &str) -> Vec<Request> {
             only_parked: false,
             limit: inbox::LIST_MAX,
         }],
+        "Retained" => {
+            let timeline = HistoryQuery::Timeline {
+                before: None,
+                limit: u32::MAX,
+                documents: true,
+            };
+            let queries = [timeline, HistoryQuery::Revision(At::Version(1))];
+            Vec::from(queries.map(|query| Request::Retained {
+                service: service.clone(),
+                key: key.clone(),
+                query,
+            }))
+        }
+        "SearchHistory" => vec![Request::SearchHistory(Box::new(HistorySearch {
+            from: start.clone(),
+            to: to.clone(),
+            resume: Bytes::new(),
+            since_ms: 0,
+            user: Some("nobody".into()),
+            cascades: true,
+        }))],
+        "Versions" => vec![Request::Versions {
+            ranges: vec![Since {
+                range: KeyRange::all_of("campaign"),
+                after: Some(1),
+            }],
+            limit: u32::MAX,
+            wait_ms: 0,
+        }],
         "TryWrite" => vec![Request::TryWrite(Write {
             service,
             key,
@@ -359,6 +424,27 @@ fn next_of(request: &Request, response: &Response) -> Option<Request> {
             assert!(ranges[0].range.start < changed.range.end);
             ranges[0].range.start = changed.range.end.clone();
         }
+        (request, Response::Retained(answer)) => match (request, &**answer) {
+            (
+                Request::Retained {
+                    query: HistoryQuery::Timeline { before, .. },
+                    ..
+                },
+                HistoryResponse::Timeline(page),
+            ) => {
+                *before = Some(page.next?);
+            }
+            (Request::SearchHistory(search), HistoryResponse::Found(page)) => {
+                (search.from, search.resume) = page.next.clone()?
+            }
+            (Request::Versions { ranges, .. }, HistoryResponse::Versions(changed, _)) => match changed.at == HISTORY {
+                true if changed.range.end == ranges[0].range.end => return None,
+                true => ranges[0].range.start = changed.range.end.clone(),
+                // No entity follows the one with many versions, so its place can stand for the rest.
+                false => ranges[0].after = Some(changed.at),
+            },
+            _ => return None,
+        },
         _ => return None,
     }
     Some(request)
@@ -370,6 +456,11 @@ fn entities_in(response: &Response) -> usize {
         Response::Changed(changed) => changed.items.iter().filter(|change| !change.deleted).count(),
         Response::Ledger(page) => page.items.len(),
         Response::Inbox(answer) if let InboxResponse::Listed { items, .. } = &**answer => items.len(),
+        Response::Retained(answer) => match &**answer {
+            HistoryResponse::Timeline(page) => page.entries.len(),
+            HistoryResponse::Versions(_, items) => items.iter().filter(|item| !item.change.deleted).count(),
+            _ => 0,
+        },
         _ => 0,
     }
 }
@@ -382,7 +473,11 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
     let (node, rows) = cluster.nodes.get_mut(&NodeId(1)).expect("it is there");
     crowded(&mut rows.0);
     let mut replica = node.group.shards.replicas.remove(&ShardId(1)).expect("it has a copy");
-    (replica.history, replica.changes) = (100, Changes::behind(100));
+    (replica.history, replica.changes) = (HISTORY, Changes::behind(HISTORY));
+    replica.clients.extension.history = Some(Box::new(ShardHistory {
+        keep_ms: u64::MAX,
+        ..Default::default()
+    }));
     let reads = Request::CALLS.iter().filter(|call| call.kind == Kind::Read);
     for request in reads.flat_map(|call| questions(call.name)) {
         let name = request.call().name;
@@ -390,7 +485,7 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
         while let Some(request) = next {
             let state = Budgeted::new(rows);
             let response = match request {
-                Request::Changes { .. } => {
+                _ if request.is_watch() => {
                     let waiting = Waiting {
                         waiter: Waiter::Client {
                             session: SessionId(1),
@@ -447,6 +542,8 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
         }
         match name {
             "List" | "Scan" | "Changes" => assert_eq!(found, LARGE + 1, "{name}"),
+            "Versions" => assert_eq!(found, LARGE + MANY),
+            "Retained" if pages > 1 => assert_eq!(found, MANY),
             "ListInboxes" => assert_eq!(found, MANY + 1),
             "Ledger" => assert!([100, 100 * LARGE].contains(&found), "{found}"),
             _ => {}

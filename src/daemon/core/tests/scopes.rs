@@ -73,6 +73,7 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
     match request {
         Request::Get { service, key }
         | Request::History { service, key }
+        | Request::Retained { service, key, .. }
         | Request::Operations { service, key }
         | Request::Children { service, key, .. }
         | Request::ShowPair { service, key, .. }
@@ -90,7 +91,10 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
         | Request::ListActivities { from, to, .. } => {
             (*from, *to) = (range.start, range.end);
         }
-        Request::Changes { ranges, wait_ms, .. } => (*ranges, *wait_ms) = (vec![Since { range, after: None }], 0),
+        Request::SearchHistory(search) => (search.from, search.to) = (range.start, range.end),
+        Request::Changes { ranges, wait_ms, .. } | Request::Versions { ranges, wait_ms, .. } => {
+            (*ranges, *wait_ms) = (vec![Since { range, after: None }], 0)
+        }
         Request::Write(write)
         | Request::TryWrite(write)
         | Request::TracedWrite(write, _)

@@ -404,6 +404,9 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Receipts" => 5_000 * (SHARD / 2),
         "Verified" => COPIES * 500 + 2 * SHARD,
         "Changed" => CHANGES_BYTES_MAX + DOCUMENT_BYTES_MAX + 5 * ENTITY,
+        // A stream is the largest kind. After 1 MiB of entities that share a place, it takes one more entity's versions at that place:
+        // 256 KiB of rows and the row that exceeds them, each as an old and a new document, and the current document.
+        "Retained" => (1 << 20) + 2 * (2 * (256 << 10) + DOCUMENT_BYTES_MAX) + DOCUMENT_BYTES_MAX + 1_024 * 2 * ENTITY,
         // A page ends with the record that fills its 64 KiB of rows, and JSON expands those.
         "Backup" => RECORDS_BYTES_MAX + 12 * (64 << 10) + FEW,
         "Gateway" => 8 * WORD_BYTES_MAX + FEW,

@@ -1,0 +1,122 @@
+isxctl() { command isxctl --timeout 60s "$@"; }
+now() { date -u +%FT%T.%3NZ; }
+http() { curl -sK "$ISX_DEV_DIR/curl" "${@:2}" "https://isx.internal/v1/$1"; }
+# `user NAME [FLAGS]` makes a writer with a context of that name.
+user() {
+    isxctl user create "$1" --role writer "${@:2}"
+    isxctl cert issue "$1" --out "$1"
+    local node=$(isxctl node list -o plain --columns ADDRESS | head -1)
+    isxctl context add "$1" --endpoint "$node" --ca "$1/ca.pem" --certificate "$1/$1.pem" --key "$1/$1.key"
+}
+as() { isxctl --context "$@"; }
+# `records COUNT DOCUMENT`, where & stands for the number.
+records() { seq -w "$1" | sed "s/.*/{\"key\":\"c-&\",\"document\":$2}/"; }
+count() { isxctl campaign export -q | grep -c -- "$1" || true; }
+
+family() {
+    isxctl service create advertiser --replicas 1
+    isxctl schema apply -f "$REPO"/examples/schemas/advertiser.toml -f "$REPO"/examples/schemas/campaign.toml -f "$REPO"/examples/schemas/profile.toml
+    isxctl campaign put c-1 --data '{"name":"spring","budget":5000,"profiles":[{"key":"p-1","reach":7}]}' --wait children
+    fails 5 'keeps no history' isxctl campaign get c-1 --at 1s
+    fails 2 'needs a time' isxctl service set campaign --history-max 1GiB
+    says 'off -> 30d, at most 1 GiB' isxctl service set campaign --keep-history 30d --history-max 1GiB
+    isxctl service set profile --keep-history 30d
+    user importer
+}
+
+earlier_versions() {
+    isxctl campaign put e-1 --data '{"name":"a","note":1.10}'
+    local between=$(now)
+    isxctl campaign patch e-1 --set 'name=<b>' --set note=12345678901234567890
+    says '"note":1.10' isxctl campaign get e-1 --at "$between" -o plain
+    says '"name":"a"' http campaign/e-1/versions/1
+    says '"version":1,' http "campaign/e-1/at/$between"
+    says 'changed +note 1.10 -> 12345678901234567890' isxctl campaign history e-1 --diff
+    says '"old":1.10,"new":12345678901234567890' http 'campaign/e-1/timeline?diff=true'
+    says isx.version.list/1 isxctl campaign history e-1 -o json
+    says '"previousVersion":1,"old":\{"name":"a"' isxctl campaign watch e-1 --from-start --old --limit 2
+    fails 5 'reaches back to' isxctl campaign get e-1 --at 31d
+    says '"status":410' http campaign/e-1/at/31d
+    fails 3 'latest version is 2' isxctl campaign get e-1 --version 3
+    for time in 09:10 41; do fails 2 'not a time' isxctl campaign get e-1 --at $time; done
+    says 'history +30d, at most 1 GiB' isxctl service show campaign
+
+    fails 4 'is at version 2' isxctl campaign revert e-1 --to 1 --if-version 1
+    says 'v3 +as in version 1' isxctl campaign revert e-1 --to 1
+    says 'already is' isxctl campaign revert e-1 --to 1
+
+    fails 6 'needs Admin' as importer campaign history e-1 --erase --yes
+    fails 13 consent isxctl campaign history e-1 --erase
+    fails 3 'no history' isxctl campaign history e-typo --erase --yes
+    says 'erased 3 events' isxctl campaign history e-1 --erase --yes
+    fails 5 'reaches back to version 3' isxctl campaign get e-1 --version 2
+    await 'isxctl audit | grep "EraseHistory.*campaign/e-1"'
+}
+
+scopes() {
+    user team --scope campaign/t-
+    for name in a b; do as team campaign put t-1 --data "{\"name\":\"$name\"}"; done
+    says '"a"' as team campaign get t-1 --version 1
+    fails 6 scope as team campaign get c-1 --version 1
+    fails 6 scope as team campaign history c-1 --diff
+    fails 6 'wider|scope' as team campaign watch --all --old --from-start
+}
+
+undo_a_family() {
+    isxctl activity reserve profile/p-1 campaign/c-1 --resource budget --amount 4000
+    isxctl activity confirm profile/p-1 campaign/c-1 1
+    isxctl campaign put sender --data '{"name":"sender"}'
+    await delivered
+    local start=$(now) undo
+    as importer campaign delete c-1 --cascade apply --yes --wait children
+    as importer campaign put new --data '{"name":"new","profiles":[{"key":"p-2"}]}' --wait children
+    as importer campaign put adopted --data '{"name":"new"}'
+    isxctl profile put p-3 --data '{"campaign":"adopted"}' --wait children
+    as importer campaign commit sender --data '{"patch":{"budget":1},"send":[{"to":"campaign/e-1","action":"pause","data":{"reason":"x"}}]}'
+    undo=(isxctl undo --by importer --since "$start")
+    fails 3 'no changes by' isxctl undo --by nobody --since "$start"
+    fails 5 'reaches back to' isxctl undo --by importer --since 1h
+    says '2 to create again' "${undo[@]}" --dry-run
+    fails 13 consent "${undo[@]}"
+    fails 3 . isxctl campaign get c-1
+    fails 10 'sender +version 2 sent messages' "${undo[@]}" --yes
+    fails 10 'adopted +it has the child profile/p-3' "${undo[@]}" --yes
+    await delivered
+    says '"reach":7' isxctl profile get p-1 -o plain
+    says '"confirmed": *4000' http campaign/c-1/details
+    fails 3 'campaign/new' isxctl campaign get new
+    [ "$(isxctl profile list -o name | xargs)" = 'p-1 p-3' ]
+
+    local version=$(isxctl campaign list --prefix c-1 -o plain --columns VERSION)
+    isxctl campaign delete c-1 --cascade apply --yes --wait children
+    says '2 created again' isxctl campaign revert c-1 --to "$version" --yes
+    says '"reach":7' isxctl profile get p-1 -o plain
+    fails 5 'sent messages' isxctl campaign revert sender --to 1
+    isxctl campaign revert sender --to 1 --force
+}
+
+# An import overwrites `$1` campaigns, while another user increments every tenth of them again and again.
+undo_an_import() {
+    records "$1" '{"name":"right &","hits":0}' | isxctl campaign import - -q > /dev/null
+    isxctl service set campaign --keep-history 1d
+    user importer; user other
+    seq -w "$1" | sed -n '0~10 s/.*/{"op":"commit","service":"campaign","key":"c-&","commit":{"ops":[{"op":"inc","path":"hits","value":1}]}}/p' > hits
+    (until [ -e stop ]; do as other batch -f hits -q > /dev/null; echo >> rounds; done) &
+    local writer=$! start=$(now)
+    await '[ -e rounds ]'
+    records "$1" '{"name":"wrong","hits":0}' | as importer campaign import - -q --yes > /dev/null
+    local before=$(wc -l < rounds) code=0
+    await "((\$(wc -l < rounds) > $before + 1))"
+    time isxctl undo --by importer --since "$start" --yes -o json > undo.json || code=$?
+    touch stop; wait $writer
+    [ $code = 10 ]
+    says "\"revert\": $(($1 / 10 * 9))," cat undo.json
+    [ "$(grep -c '"state": "changedSince"' undo.json)" = $(($1 / 10)) ]
+    [ "$(count '"name":"right')" = $(($1 / 10 * 9)) ]
+    # After the import, every version of a contested campaign is an increment.
+    isxctl campaign export -q | grep wrong | grep -o '"hits":[0-9]*' | cut -d: -f2 | sort -n | uniq > kept
+    (($(head -1 kept) >= $(wc -l < rounds) - before - 1))
+    fails 10 "$(($1 / 10 * 9)) already as before" isxctl undo --by importer --since "$start" --yes
+    eval "$(sed -n 's/.*"reverse": "\(.*\)".*/\1/p' undo.json) --yes"
+    [ "$(count wrong)" = "$1" ]
+}
