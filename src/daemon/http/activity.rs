@@ -57,12 +57,12 @@ fn wrong(text: impl Into<String>) -> Problem {
     Problem::request(StatusCode::BAD_REQUEST, text)
 }
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     isx_protocol::syntax::check_document(body).map_err(Problem::refused)?;
     serde_json::from_slice(body).map_err(|error| wrong(format!("the body: {:.300}", error.to_string())))
 }
 
-fn position(name: &str) -> Result<Position, Problem> {
+pub(super) fn position(name: &str) -> Result<Position, Problem> {
     let parts = name
         .split_once('/')
         .filter(|(service, _)| service.split('.').next().is_some_and(|of| check_service(of).is_ok()));

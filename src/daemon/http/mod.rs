@@ -22,7 +22,7 @@
 //! | `events.rs` | the same with `Accept: text/event-stream`: changes as they happen |
 //! | `history.rs` | an entity's earlier versions and its timeline |
 //! | `openapi.rs` | `/openapi.json`, made from the services' schemas |
-//! | `console/` | `/console`: a page for operators, and its figures |
+//! | `console/` | `/console`: the web console, with its figures and its lists of messages |
 //! | `/metrics` | the text that `crate::metrics` makes |
 //! | `problem.rs` | errors: one status for each code, and what is known of the outcome |
 //! | `body.rs` | bodies of answers, which count against their caller until they are sent |
@@ -59,6 +59,7 @@ use crate::metrics::Outcome;
 use isx_protocol::codec::DOCUMENT_BYTES_MAX;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{ClusterId, NodeId, RequestId};
+use isx_protocol::key::Position;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request as Asked, Response};
 
@@ -101,6 +102,9 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     /// Whether the caller is limited to some services.
     fn has_scope(&self) -> bool;
+
+    /// Whether the caller's scope, if it has one, includes this entity.
+    fn is_in_scope(&self, entity: &Position) -> bool;
 
     /// What all consoles of this node are shown.
     fn overview(&self) -> &Overview;
@@ -237,6 +241,14 @@ async fn other_routes(
         ([""], &Method::GET | &Method::HEAD) => Ok(console::redirect()),
         (["console", "schema", service], &Method::GET | &Method::HEAD) => console::schema(call, service).await,
         (["console", "overview"], &Method::GET | &Method::HEAD) => console::overview(call.node()).await,
+        (["console", "inboxes", service], &Method::GET | &Method::HEAD) => {
+            console::messages::inboxes(call, service, &target).await
+        }
+        (["console", "senders", service], &Method::GET | &Method::HEAD) => {
+            console::messages::senders(call, service, &target).await
+        }
+        (["console", "act"], &Method::POST) => console::messages::act(call, &target, &body).await,
+        (["console", "act"], _) => Err(not_allowed("POST")),
         (["console", file @ ..], &Method::GET | &Method::HEAD) => {
             console::file(file).ok_or_else(|| not_found(call.uri))
         }

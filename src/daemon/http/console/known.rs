@@ -2,9 +2,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::health;
 use crate::http::call::name_of;
 use crate::metrics::timeline::Merged;
 use isx_protocol::activity::ActivityItem;
@@ -13,7 +15,8 @@ use isx_protocol::inbox::{HandlerStats, InboxResponse};
 use isx_protocol::key::KeyRange;
 use isx_protocol::level;
 use isx_protocol::op::OpView;
-use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
+use isx_protocol::request::{NodeStatus, ReplicaStatus, Request, Response};
+use isx_protocol::schema::bundle::SchemaText;
 use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ShardDescriptor};
 
 /// Beyond so many, only the shards in trouble and the busiest are shown.
@@ -22,11 +25,14 @@ const SHARDS_MAX: usize = 1_000;
 /// Answers, each with the time of its round. Unit: ms since 1970.
 #[derive(Clone, Default)]
 pub(super) struct Known {
-    asked_ms: u64,
+    pub(super) asked_ms: u64,
+    /// How long the latest round took.
+    pub(super) took_ms: u64,
     statuses: BTreeMap<NodeId, (u64, Arc<NodeStatus>)>,
     ops: Option<(u64, Vec<OpView>)>,
     /// Of the latest round only, because another node may since have taken over a silent node's shards.
-    handlers: Vec<Vec<HandlerStats>>,
+    pub(super) handlers: BTreeMap<NodeId, Vec<HandlerStats>>,
+    pub(super) schemas: Vec<SchemaText>,
 }
 
 fn counter(status: &NodeStatus, name: &str) -> u64 {
@@ -48,21 +54,28 @@ fn handler(stats: &HandlerStats) -> Value {
 
 impl Known {
     /// Takes in the answers of one round of questions.
-    pub(super) fn learn(&mut self, map: &MapView, answers: Vec<Response>, now_ms: u64) {
-        self.asked_ms = now_ms;
+    pub(super) fn learn<'a>(
+        &mut self,
+        map: &MapView,
+        answers: impl Iterator<Item = (&'a Request, Response)>,
+        now_ms: u64,
+        took: Duration,
+    ) {
+        (self.asked_ms, self.took_ms) = (now_ms, took.as_millis() as u64);
         self.statuses.retain(|id, _| {
             map.nodes
                 .iter()
                 .any(|node| node.id == *id && node.membership.is_member())
         });
         self.handlers.clear();
-        for answer in answers {
+        for (question, answer) in answers {
             match answer {
                 Response::Status(status) => drop(self.statuses.insert(status.node, (now_ms, status.into()))),
                 Response::Ops(ops) => self.ops = Some((now_ms, ops)),
+                Response::Schemas(records) => self.schemas = records.into_iter().map(|record| record.schema).collect(),
                 Response::Inbox(answer) => {
-                    if let InboxResponse::Stats(stats) = *answer {
-                        self.handlers.push(stats);
+                    if let (Some(node), InboxResponse::Stats(stats)) = (question.addressee(), *answer) {
+                        self.handlers.insert(node, stats);
                     }
                 }
                 _ => {}
@@ -83,9 +96,19 @@ impl Known {
     }
 
     fn answers(&self, node: NodeId) -> bool {
-        self.statuses
-            .get(&node)
-            .is_some_and(|&(at_ms, _)| at_ms == self.asked_ms)
+        self.current_status(node).is_some()
+    }
+
+    /// `None` if the node did not answer in the latest round.
+    pub(super) fn current_status(&self, node: NodeId) -> Option<&NodeStatus> {
+        let (at_ms, status) = self.statuses.get(&node)?;
+        (*at_ms == self.asked_ms).then_some(status)
+    }
+
+    /// `None` if the directory did not answer in the latest round.
+    pub(super) fn current_ops(&self) -> Option<&[OpView]> {
+        let (at_ms, ops) = self.ops.as_ref()?;
+        (*at_ms == self.asked_ms).then_some(ops)
     }
 
     /// What the page reads: `Overview` in `page/types.d.ts`.
@@ -96,11 +119,12 @@ impl Known {
         for (at_ms, status) in self.statuses.values() {
             charted += usize::from(timeline.add(&status.counters, *at_ms) && self.answers(status.node));
         }
-        let handlers = HandlerStats::merge(self.handlers.iter().flatten().cloned());
+        let handlers = HandlerStats::merge(self.handlers.values().flatten().cloned());
         let members = map.nodes.iter().filter(|node| node.membership.is_member());
         let is_complete = self.handlers.len() == members.count() && !handlers.iter().any(|stats| stats.is_partial);
         json!({
             "at": self.asked_ms,
+            "health": health::json(self, map),
             "handlers": handlers.iter().map(handler).collect::<Value>(),
             "handlersComplete": is_complete,
             "services": map.services.iter().map(|service| &*service.name).collect::<Value>(),

@@ -2,16 +2,19 @@
 //!
 //! The caller that finds the overview too old asks the cluster, with its own rights and share. So twenty consoles cost the cluster as much as
 //! one, and a node without a console does nothing.
+mod health;
 mod known;
+pub(super) mod messages;
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Response as HttpResponse, StatusCode};
 use serde_json::json;
 use tokio::sync::Mutex;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 
 use self::known::Known;
 use super::Node;
@@ -31,6 +34,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 const PAGE: &str = include_str!("page/index.html");
 const STYLE: &str = include_str!("page/style.css");
 const SCRIPTS: &[(&str, &str)] = &[
+    ("actions.js", include_str!("page/actions.js")),
     ("api.js", include_str!("page/api.js")),
     ("chart.js", include_str!("page/chart.js")),
     ("dom.js", include_str!("page/dom.js")),
@@ -40,10 +44,12 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("handlers.js", include_str!("page/handlers.js")),
     ("json.js", include_str!("page/json.js")),
     ("main.js", include_str!("page/main.js")),
+    ("messages.js", include_str!("page/messages.js")),
     ("overview.js", include_str!("page/overview.js")),
     ("search.js", include_str!("page/search.js")),
     ("service.js", include_str!("page/service.js")),
     ("shards.js", include_str!("page/shards.js")),
+    ("timeline.js", include_str!("page/timeline.js")),
 ];
 
 /// An overview is shown for so long, and a millisecond longer for each shard: statuses grow with them.
@@ -140,10 +146,11 @@ pub(super) async fn overview(node: &impl Node) -> Answer {
         let questions: Vec<_> = members
             .map(|member| Request::StatusOf(member.id))
             .chain(handlers.map(|member| Request::HandlerStats(member.id)))
-            .chain([Request::ListOps { all: false }])
+            .chain([Request::ListOps { all: false }, Request::ShowSchemas { service: None }])
             .collect();
-        let answers = ask_all(node, &questions).await;
-        cached.known.learn(&map, answers, wall_ms());
+        let began = Instant::now();
+        let answers = questions.iter().zip(ask_all(node, &questions).await);
+        cached.known.learn(&map, answers, wall_ms(), began.elapsed());
         let mut parked = Vec::new();
         let _ = tokio::time::timeout(
             ASK_TIMEOUT,
@@ -170,17 +177,11 @@ async fn ask(node: &impl Node, request: Request) -> Response {
     )
 }
 
+/// The answers are in the order of the questions.
 pub(super) async fn ask_all(node: &impl Node, questions: &[Request]) -> Vec<Response> {
     let mut answers = Vec::new();
     for part in questions.chunks(ASKED_AT_ONCE) {
-        let mut asked = JoinSet::new();
-        for question in part {
-            let (node, question) = (node.clone(), question.clone());
-            asked.spawn(async move { ask(&node, question).await });
-        }
-        while let Some(answer) = asked.join_next().await {
-            answers.extend(answer);
-        }
+        answers.extend(join_all(part.iter().map(|question| ask(node, question.clone()))).await);
     }
     answers
 }

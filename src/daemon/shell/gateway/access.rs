@@ -15,6 +15,7 @@ use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::KeyHash;
 use isx_protocol::id::base32;
+use isx_protocol::key::Position;
 use isx_protocol::message::Role;
 use isx_protocol::token::{HttpToken, TokenHash};
 use isx_security::bundle::{TrustedCa, issuer_of};
@@ -164,6 +165,11 @@ impl Access {
 
     pub(in crate::shell) fn has_scope(&self, name: &str) -> bool {
         self.revocations.borrow().list.scopes.contains_key(name)
+    }
+
+    pub(in crate::shell) fn is_in_scope(&self, name: &str, entity: &Position) -> bool {
+        let known = self.revocations.borrow();
+        known.list.scopes.get(name).is_none_or(|scope| scope.contains(entity))
     }
 
     pub(in crate::shell) fn version(&self) -> u64 {

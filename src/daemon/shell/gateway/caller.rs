@@ -146,6 +146,10 @@ impl Node for Arc<Caller> {
         self.shared.access.has_scope(&self.session.principal.name)
     }
 
+    fn is_in_scope(&self, entity: &isx_protocol::key::Position) -> bool {
+        self.shared.access.is_in_scope(&self.session.principal.name, entity)
+    }
+
     fn overview(&self) -> &http::Overview {
         &self.shared.overview
     }

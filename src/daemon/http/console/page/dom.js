@@ -63,8 +63,8 @@ export function address(name, parameters = {}) {
 export const link = (name, label = name, parameters = {}) =>
   Object.assign(element("a", label), { href: address(name, parameters) });
 
-/** Returns false if there are no rows. @param {string[]} heads @param {Content[][]} rows */
-export function table(heads, rows) {
+/** Returns false if there are no rows. @param {string[]} heads @param {Content[][]} rows @param {string} [classes] */
+export function table(heads, rows, classes = "") {
   /** @param {string} tag @param {Content[]} cells */
   const row = (tag, cells) =>
     element(
@@ -76,7 +76,7 @@ export function table(heads, rows) {
     element(
       "div.scroll",
       element(
-        "table",
+        `table${classes}`,
         row("th", heads),
         rows.map((cells) => row("td", cells)),
       ),

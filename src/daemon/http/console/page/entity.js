@@ -3,12 +3,12 @@ import { NotFound, get, repeat, schemaOf, url, v1 } from "./api.js";
 import { card, element, link, note, show, table, tiles, warning } from "./dom.js";
 import { instant, number } from "./format.js";
 import { formatted, members } from "./json.js";
-import { cell } from "./service.js";
+import { entityMessages } from "./messages.js";
+import { timelineLoader, versionCard } from "./timeline.js";
 
 const REFRESH_MS = 1000;
 // History, children and partners are read when the entity changes, and at least this often.
 const RELATED_REFRESH_MS = 5000;
-const MESSAGES_SHOWN = 20;
 
 /** @typedef {Record<string, string>} Row */
 
@@ -66,13 +66,13 @@ async function listCard(title, path, member, columns) {
       return Object.values(columns).map((column) => column(row, page));
     });
     const gaps = [
-      (page.continue || page.waiting + page.parked > rows.length) && `the first ${rows.length}`,
+      page.continue && `the first ${rows.length}`,
       page.forgotten && `${page.forgotten} forgotten`,
       page.rebuilding && "being rebuilt",
     ].filter(Boolean);
     return (
       rows.length + gaps.length > 0 &&
-      card(title, table(Object.keys(columns), rows), element("span.dim", gaps.join(", ")))
+      card(title, table(Object.keys(columns), rows, ".wrapped"), element("span.dim", gaps.join(", ")))
     );
   } catch (error) {
     return !(error instanceof NotFound) && card(title, warning(error));
@@ -88,16 +88,12 @@ const historyCard = (path) =>
     Cause: (row) => row.cause && element("code.dim", row.cause),
   });
 
-/** @param {string} path */
-const inboxCard = (path) =>
-  listCard("Inbox", `${path}/inbox?limit=${MESSAGES_SHOWN}`, "messages", {
-    Handler: (row) => [row.handler, row.parked && [" ", element("span.pill.bad", "parked")]],
-    From: (row) => (row.from ? link(row.from) : row.timer ? `timer ${JSON.parse(row.timer).name}` : "a call"),
-    Data: (row) => cell(row.data),
-    Queued: (row) => instant(row.queuedAt),
-    Attempt: (row) => row.attempt,
-    "Last error": (row) => row.error && element("span.warn", row.error),
-  });
+/** @param {string} service */
+const historyHint = (service) =>
+  note(
+    "For a timeline with changes and messages: ",
+    element("code", `isxctl service set ${service} --keep-history 30d`),
+  );
 
 /** @param {string} path */
 const timersCard = (path) =>
@@ -129,19 +125,24 @@ function relatedCards(path, schema) {
     Parked: (row) => row.parked,
     Received: (row) => row.received,
   });
-  const work = schema?.inboxes ? [inboxCard(path), timersCard(path)] : [];
+  const work = schema?.inboxes ? [timersCard(path)] : [];
   return Promise.all([...work, ...children, reservations, partners]);
 }
 
-/** @param {string} service @param {string} key @param {AbortSignal} signal @returns {View} */
-export function entityView(service, key, signal) {
+/**
+ * @param {string} service @param {string} key @param {Record<string, string>} parameters @param {AbortSignal} signal
+ * @returns {View}
+ */
+export function entityView(service, key, parameters, signal) {
   if (key === "." || key === "..") return { content: warning("A browser cannot request this key. Use isxctl.") };
   const path = v1(service, key);
   const [state, problem, body] = [element("span#version.dim"), element("div"), element("div#document")];
   const [figures, history, related] = ["computed", "history", "related"].map((id) => element(`div#${id}.stack`));
   const schema = schemaOf(service).catch(() => null);
+  const loadTimeline = timelineLoader(service, key, parameters);
   let shown = "";
   let relatedDue = 0;
+  let hasScrolled = Boolean(parameters.version);
 
   /** @param {string} text Empty if the entity does not exist. */
   function draw(text) {
@@ -172,18 +173,26 @@ export function entityView(service, key, signal) {
     }
     if (performance.now() < relatedDue) return;
     relatedDue = performance.now() + RELATED_REFRESH_MS;
-    show(history, await historyCard(path));
+    const timeline = await loadTimeline();
+    show(history, timeline ?? [await historyCard(path), historyHint(service)]);
+    // The short history leaves space in its column.
+    const column = columns[timeline ? 1 : 0];
+    if (related.parentNode !== column) column.append(related);
+    if (!hasScrolled) history.querySelector(".linked")?.scrollIntoView({ block: "nearest" });
+    hasScrolled = true;
     show(related, await relatedCards(path, await schema));
   });
 
   const raw = Object.assign(element("a", "Raw"), { href: url(path) });
+  const old = parameters.version && versionCard(service, key, parameters);
   const columns = [
-    element("div.stack", card("Document", [problem, body], raw), history),
-    element("div.stack", figures, related),
+    element("div.stack", history),
+    element("div.stack", old, card("Document", [problem, body], raw), figures),
   ];
   return {
     content: [
       element("div.title", element("h1", link(service), element("span.dim", " / "), key), state),
+      entityMessages(service, key, signal),
       element("div#entity.columns.uneven", columns),
     ],
   };

@@ -2,14 +2,14 @@
 import { get, messageOf, repeat } from "./api.js";
 import { address, element, link, show } from "./dom.js";
 import { entityView } from "./entity.js";
-import { findings } from "./findings.js";
+import { STYLES } from "./findings.js";
+import { messagesView } from "./messages.js";
 import { overviewView } from "./overview.js";
 import { searchView } from "./search.js";
 import { serviceView } from "./service.js";
 import { isIndex, totals } from "./shards.js";
 
 const POLL_MS = 2000;
-const VERDICTS = { good: "All shards serve", warn: "Needs attention", bad: "Shards are unavailable" };
 
 /** @param {string} id */
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -45,20 +45,22 @@ function navigation(cluster) {
 }
 
 function draw() {
-  byId("view").classList.toggle("stale", Boolean(problem));
+  byId("view").classList.toggle("stale", Boolean(problem && overview));
   if (problem) show(byId("verdict"), element("span.pill.bad", problem));
   if (!overview) return;
-  const level = findings(overview).at(0)?.level ?? "good";
-  if (!problem) show(byId("verdict"), element(`span.pill.${level}`, VERDICTS[level]));
+  const { verdict } = overview.health;
+  if (!problem) show(byId("verdict"), element(`span.pill.${STYLES[verdict]}`, `Health: ${verdict}`));
   show(byId("services"), navigation(overview));
   view.update?.(overview);
 }
 
 function navigate() {
   viewLifetime.abort();
+  document.querySelector("dialog")?.close();
   viewLifetime = new AbortController();
   const { service, key, parameters } = route();
-  if (key) view = entityView(service, key, viewLifetime.signal);
+  if (key) view = entityView(service, key, parameters, viewLifetime.signal);
+  else if (service && parameters.messages) view = messagesView(service, parameters, viewLifetime.signal);
   else if (service) view = serviceView(service, parameters, viewLifetime.signal);
   else view = parameters.search ? searchView(parameters.search) : overviewView();
   document.title = [key, service, "isx console"].filter(Boolean).join(" · ");

@@ -1,8 +1,10 @@
-// The cluster's page: findings, charts, nodes, shards, operations and messages.
+// The cluster's page: findings, handlers, charts, nodes, shards, operations and messages.
 import { chart } from "./chart.js";
 import { card, element, link, note, show, table, tiles, warning } from "./dom.js";
-import { findings, gauges, total } from "./findings.js";
-import { age, duration, latency, number, plural, rounded, size } from "./format.js";
+import { banner } from "./findings.js";
+import { age, duration, latency, number, plural, rounded, size, sum } from "./format.js";
+import { handlersCard } from "./handlers.js";
+import { listLink } from "./messages.js";
 import { shardCard, totals } from "./shards.js";
 
 const NODE_COLUMNS = [
@@ -19,9 +21,11 @@ const NODE_COLUMNS = [
 ];
 const PAIRS_PER_CAUSE = 5;
 
-/** @param {Finding} finding */
-const banner = ({ level, what, why, command }) =>
-  element(`div.finding.${level}`, element("b", what), element("span", why), element("code", command));
+/** The values of the nodes that answer. @param {Overview} overview @param {Gauge} gauge */
+const gauges = ({ nodes }, gauge) => nodes.flatMap(({ answers, status }) => (answers && status ? [status[gauge]] : []));
+
+/** @param {Overview} overview @param {Gauge} gauge */
+const total = (overview, gauge) => sum(gauges(overview, gauge), Number);
 
 /** @param {Member} node */
 function nodeRow({ name, zone, membership, answers, status }) {
@@ -61,16 +65,31 @@ function operations({ ops, opsAt, at }) {
 /** @param {Overview} overview */
 function messages(overview) {
   const oldest = Math.max(0, ...gauges(overview, "oldestMs"));
+  const [waiting, parked] = [sum(overview.handlers, (one) => one.waiting), sum(overview.handlers, (one) => one.parked)];
   const unlisted = total(overview, "parked") - overview.parked.length;
   const pending = `${number(total(overview, "pending"))} pending${oldest ? `, the oldest for ${duration(oldest)}` : ""}`;
   return [
     overview.shards.some((shard) => shard.leader === null) && warning("Shards without a leader are not counted."),
-    note(`${pending}; ${plural(total(overview, "tentative"), "open reservation")}.`),
+    overview.handlers.length > 0 &&
+      element(
+        parked ? "p.warn" : "p.dim",
+        `In inboxes: ${number(waiting)} waiting or running, ${number(parked)} parked.`,
+      ),
+    note(`Between entities: ${pending}; ${plural(total(overview, "tentative"), "open reservation")}.`),
     [...Map.groupBy(overview.parked, (pair) => pair.cause)].map(([cause, pairs]) => [
       element("h3.warn", `${plural(pairs.length, "pair")} parked: ${cause}`),
       pairs
         .slice(0, PAIRS_PER_CAUSE)
-        .map((pair) => element("p", link(pair.from), " to ", link(pair.to), `, for ${age(pair.since)}`)),
+        .map((pair) =>
+          element(
+            "p",
+            link(pair.from),
+            " to ",
+            link(pair.to),
+            `, for ${age(pair.since)} · `,
+            listLink(pair.from.split("/")[0], "refused", "list"),
+          ),
+        ),
     ]),
     unlisted > 0 && note(`${plural(unlisted, "more parked pair")}: isxctl activity list`),
   ];
@@ -79,7 +98,9 @@ function messages(overview) {
 /** @returns {View} */
 export function overviewView() {
   const [source, figures, coverage] = [element("span.dim"), element("div#figures.tiles"), note()];
-  const [found, nodes, ops, pending] = ["findings", "nodes", "ops", "messages"].map((id) => element(`div#${id}`));
+  const [found, handlers, nodes, ops, pending] = ["findings", "handlers", "nodes", "ops", "messages"].map((id) =>
+    element(`div#${id}`),
+  );
   const rates = chart(
     "Requests per second",
     [
@@ -105,6 +126,7 @@ export function overviewView() {
       element("div.title", element("h1", "Overview"), source),
       found,
       figures,
+      handlers,
       element("div#charts.columns", rates.content, latencies.content),
       coverage,
       card("Nodes", nodes),
@@ -114,7 +136,8 @@ export function overviewView() {
     update(overview) {
       const [up, all] = [overview.nodes.filter((node) => node.answers).length, overview.nodes.length];
       show(source, `Seen from ${location.host}, ${age(overview.at)} ago`);
-      show(found, findings(overview).map(banner));
+      show(found, overview.health.findings.map(banner));
+      show(handlers, handlersCard(overview));
       show(figures, tiles({ "Nodes up": `${up} of ${all}`, ...totals(overview) }));
       show(
         coverage,

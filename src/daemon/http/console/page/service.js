@@ -4,6 +4,7 @@ import { address, card, element, link, note, show, table, tiles, warning } from 
 import { clock, instant } from "./format.js";
 import { handlersCard } from "./handlers.js";
 import { members } from "./json.js";
+import { tabs } from "./messages.js";
 import { shardCard, totals } from "./shards.js";
 
 const REFRESH_MS = 3000;
@@ -15,7 +16,7 @@ const CHANGES_SHOWN = 10;
 const CHANGES_PER_SECOND_MAX = 200;
 
 /** A JSON value, shortened. @param {string} [json] */
-export function cell(json) {
+function cell(json) {
   if (json === undefined) return undefined;
   const isString = json.startsWith('"');
   const text = isString ? JSON.parse(json) : json;
@@ -159,6 +160,7 @@ export function serviceView(service, parameters, signal) {
   return {
     content: [
       element("h1", service),
+      tabs(service),
       figures,
       handlers,
       entitiesCard(service, parameters, signal),

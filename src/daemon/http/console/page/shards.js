@@ -1,10 +1,21 @@
 // Shards as bars in key order, and their totals.
 import { card, element, note, show } from "./dom.js";
-import { names, troubleOf } from "./findings.js";
 import { number, size, sum } from "./format.js";
 
 // A cluster that is nearly idle has no hot shard.
 const HOT_RATE_MIN = 100;
+
+/** @param {Overview} overview @param {number[]} ids */
+const names = ({ nodes }, ids) => ids.map((id) => nodes.find((node) => node.id === id)?.name ?? `n${id}`).join(", ");
+
+/** Marks a shard's bar. The verdict comes from the node. @param {Overview} overview @param {Shard} shard */
+function troubleOf({ nodes }, shard) {
+  const silent = shard.voters.filter((id) => !nodes.some((node) => node.id === id && node.answers));
+  if (2 * silent.length >= shard.voters.length) return { level: "bad", what: "without a majority" };
+  if (shard.leader === null) return { level: "bad", what: "without a leader" };
+  if (shard.frozen) return { level: "warn", what: "frozen" };
+  return silent.length ? { level: "warn", what: "with a silent replica" } : null;
+}
 
 /** @param {string} service */
 export const isIndex = (service) => service.includes(".");

@@ -2,6 +2,7 @@
 
 interface Overview {
   at: number;
+  health: Health;
   services: string[];
   nodes: Member[];
   shardCount: number;
@@ -13,6 +14,19 @@ interface Overview {
   timelineNodes: number;
   handlers: HandlerStats[];
   handlersComplete: boolean;
+}
+
+interface Health {
+  verdict: "OK" | "WARN" | "CRITICAL";
+  findings: Finding[];
+}
+
+interface Finding {
+  code: string;
+  severity: "NOTE" | "WARN" | "CRITICAL";
+  sinceMs: number | null;
+  what: string;
+  next: string;
 }
 
 interface HandlerStats {
@@ -76,16 +90,60 @@ type Figure = "reads" | "writes" | "errors" | "readP50" | "readP99" | "writeP50"
 type Point = { at: number } & Record<Figure, number | null>;
 type Schema = { version: number; by: string; text: string; relations: string[]; inboxes: boolean } | null;
 
+type Verb = "retry" | "skip" | "cancel" | "resend" | "drop" | "resume";
+
+/** The page posts it back unchanged, except for the reason. */
+interface Action {
+  verb: Verb;
+  because?: string;
+}
+
+interface MessageRow {
+  entity: string;
+  partner: string | null;
+  timer: string | null;
+  state: "parked" | "failing" | "running" | "waiting" | "refused" | "held";
+  name: string;
+  more: number;
+  data: string;
+  since: number | null;
+  failures: number;
+  error: string | null;
+  actions: Action[];
+  restricted: boolean;
+}
+
+interface MessagePage {
+  items: MessageRow[];
+  continue: string | null;
+  user: string;
+  role: string;
+}
+
+/** An entry of a timeline, without the members that hold users' JSON. */
+interface Entry {
+  time: string;
+  version: number;
+  previousVersion: number | null;
+  deleted: boolean;
+  kind: string;
+  action: string;
+  outcome: string;
+  error: string | null;
+  user: string | null;
+  from: string | null;
+  message: string | null;
+  timer: { name: string } | null;
+  failures: number;
+  lastError: string | null;
+  traceId: string | null;
+  sent: { to: string; message: string; action: string }[];
+  sentTotal: number;
+}
+
 // The page's own types.
 
 type Content = Node | string | false | null | undefined | Content[];
-
-interface Finding {
-  level: "warn" | "bad";
-  what: string;
-  why: string;
-  command: string;
-}
 
 interface View {
   content: Content;
