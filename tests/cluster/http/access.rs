@@ -84,7 +84,7 @@ async fn routes(site: &Site) -> Vec<(String, String, Needs)> {
 }
 
 /// Creates a user with a certificate, a context and a token. Returns the value of `Authorization`.
-fn create_user(site: &Site, name: &str, flags: &str) -> String {
+pub(super) fn create_user(site: &Site, name: &str, flags: &str) -> String {
     let endpoints = site.cluster.context.endpoints.join(" --endpoint ");
     let token = site.sh(&format!(
         "{{ isxctl user create {name} {flags} --timeout 60s; isxctl cert issue {name} --out {name} --timeout 60s

@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 mod access;
 mod batches;
 pub mod clients;
+mod console;
 mod details;
 mod discovery;
 mod doors;

@@ -24,15 +24,24 @@ CAMPAIGN = {
     "targets": {"clicks": 40000, "conversion": 0.035},
     "profiles": [{"key": "p-1", "reach": 52000}, {"key": "p-2", "reach": 18500, "locked": True}],
 }
+ACCOUNT = """
+service = "account"
+fields.n.type = "json"
+handler.deposit = { create = true, attempts = 1, timeout = "5m" }
+handler.transfer = { create = true, backoff = "1h", max_backoff = "1h" }
+"""
 
 
 def look(page, name):
-    for width in (390, 1280):
+    for width in (390, 1360):
         for scheme in ("dark", "light"):
-            page.set_viewport_size({"width": width, "height": 800})
+            page.set_viewport_size({"width": width, "height": 768})
             page.emulate_media(color_scheme=scheme)
             page.evaluate("scrollTo(0, 0); new Promise(requestAnimationFrame)")
             assert page.evaluate("document.documentElement.scrollWidth") <= width, f"{name} is wider than {width}"
+            if width > 1000:
+                cut = "[...document.querySelectorAll('.wrapped')].some((t) => t.offsetWidth > t.parentNode.clientWidth)"
+                assert not page.evaluate(cut), f"{name} has columns out of sight"
             for folder in sys.argv[1:2]:
                 page.screenshot(path=f"{folder}/{name}-{width}-{scheme}.png", full_page=True)
 
@@ -109,6 +118,7 @@ def check_text_stays_text(page, local):
     local.sh(f"isxctl campaign delete '{HOSTILE}' --yes")
     shows(page, "#version", "not found")
     shows(page, "#history", "delete")
+    shows(page, "#history", "isxctl service set campaign --keep-history")
 
 
 def check_entity(page, local):
@@ -128,17 +138,143 @@ def check_entity(page, local):
     look(page, "console-entity")
 
 
+def work(page, token, body):
+    headers = {"authorization": f"Bearer {token}"}
+    answer = page.request.post(page.url.split("/console")[0] + "/v1/_work", headers=headers, data=body)
+    assert answer.ok, answer.text()
+    return answer.json()
+
+
+def pull(page, token, handler):
+    (task,) = work(page, token, {"handlers": [f"account.{handler}"], "maxTasks": 1, "waitSeconds": 20})["tasks"]
+    return task
+
+
+def finish(page, token, task, **outcome):
+    result = {name: task["messages"][0][name] for name in ("id", "attempt")} | outcome
+    work(page, token, {"results": [{"entity": task["entity"], "version": task["version"], "messages": [result]}]})
+
+
+def use_token(page, token):
+    page.click("#token:text('Use a token')")
+    enter(page, "dialog input", token)
+
+
 def check_handlers(page, local):
-    (local.home / "account.toml").write_text('service = "account"\nhandler.deposit.create = true\n')
+    (local.home / "account.toml").write_text(ACCOUNT)
     data = json.dumps({"<img>": HUGE})
-    local.sh(f"""isxctl service create account --schema account.toml
+    local.sh(f"""isxctl service create account --schema account.toml; isxctl service set account --keep-history 30d
                  isxctl entity account call '{HOSTILE}' deposit --data '{data}' --no-wait""")
     page.click("nav >> text=account")
     shows(page, "#handlers", "no worker")
+    page.click("#handlers a[href$=waiting]")
+    shows(page, "#list", '{"<img>":')
+    shows(page, "#list", str(HUGE))
+
+    writer, admin = (local.sh(f"isxctl token create --http --role {role}") for role in ("writer", "admin"))
+    task = pull(page, writer, "deposit")
+    page.click(".tabs >> text=Running")
+    shows(page, "#list .pill", "running")
+    finish(page, writer, task, error=HOSTILE + "x" * 500)
+    local.sh("""isxctl entity account call a-17 transfer --data '{"to":"a-4","amount":120}' --no-wait""")
+    finish(page, writer, pull(page, writer, "transfer"), error="TimeoutError: the bank did not answer within 5 s")
+    page.click(".tabs >> text=Failing")
+    shows(page, "#list", "the bank did not answer")
+    local.sh("isxctl campaign send c-1002 --to account/a-9 --action deposit")
+    finish(page, writer, pull(page, writer, "deposit"), error="KeyError: 'amount'\n  in deposit, bank.py line 14")
+
+    page.click("nav >> text=Overview")
+    shows(page, "#findings", "account.deposit has 2 parked messages")
+    shows(page, "#verdict", local.json("health")["health"])
+    shows(page, "#messages", "2 parked")
     look(page, "console-handlers")
-    enter(page, "#query", f"account/{HOSTILE}")
-    shows(page, "#related", '{"<img>":')
+    page.click("#handlers b.bad")
+    shows(page, "#caller", "(viewer), so some actions are hidden")
+    expect(page.locator("#list button")).to_have_count(0)
+    use_token(page, "wrong")
+    shows(page, "#list", "does not know the token")
+    page.click("#token:text('Forget the token')")
+    use_token(page, writer)
+    expect(page.locator("#list button")).to_have_text(["Retry", "Cancel", "Retry"])
+    page.click("#token:text('Forget the token')")
+    use_token(page, admin)
+    expect(page.locator("#list button")).to_have_text(["Retry", "Cancel", "Retry", "Skip"])
+    look(page, "console-parked")
+
+    page.click("#list button:text('Cancel')")
+    shows(page, "dialog", HOSTILE)
+    look(page, "console-dialog")
+    page.click("dialog >> text=Back")
+    page.click("#list button:text('Skip')")
+    page.click("dialog >> text=Skip message")
+    shows(page, "#outcome", "skipped")
+    expect(page.locator("#list button")).to_have_text(["Retry", "Cancel"])
+    page.click("#list td a")
+    shows(page, "#timeline", HOSTILE)
+    look(page, "console-inbox")
+
+    # The call is handled while the dialog is open, so cancelling it must not claim success.
+    page.click("#list button:text('Retry')")
+    shows(page, "#outcome", "queued for a new attempt")
+    page.click("#list button:text('Cancel')")
+    finish(page, writer, pull(page, writer, "deposit"), commit={"put": {"n": {"<img>": HUGE}}}, reply=HOSTILE)
+    page.click("dialog >> text=Cancel message")
+    shows(page, "#outcome", "its handler has already replied")
+    shows(page, "#timeline ins", str(HUGE))
+    local.sh(f"isxctl entity account delete '{HOSTILE}' --yes")
+    shows(page, "#version", "not found")
+    shows(page, "#timeline del", str(HUGE))
+    page.click("#timeline a:text('version') >> nth=0")
+    shows(page, "#old", str(HUGE))
     assert page.locator("img").count() == 0
+
+    enter(page, "#query", "campaign")
+    page.click(".tabs >> text=Parked at senders")
+    shows(page, "#list", "the profile is locked")
+    local.sh("isxctl activity park campaign/c-1001 profile/p-2 --because 'p-2 is being checked'")
+    shows(page, "#list", "Sending was stopped")
+    look(page, "console-messages")
+    page.click("#list button:text('Resume')")
+    shows(page, "#outcome", "sending has resumed")
+    page.click("#list tr:has-text('profile is locked') button:text('Drop')")
+    enter(page, "dialog input", "the profile stays active")
+    shows(page, "#outcome", "dropped")
+    local.sh("""isxctl campaign patch c-1001 --set status=active --wait children
+                isxctl campaign patch c-1001 --set status=paused --wait children""")
+
+
+def check_timeline(page, local):
+    shutil.copytree(cluster.REPO / "examples/apps/orders", local.home / "orders", ignore=shutil.ignore_patterns(".*"))
+    local.sh("""for service in warehouse payment shop-order; do
+                    isxctl service create $service; isxctl service set $service --keep-history 30d
+                done
+                cd orders; isxctl schema apply -f warehouse.toml -f payment.toml -f order.toml
+                isxctl client generate --lang python --package > schema.py""")
+    # The eighth order exceeds the limit of its card.
+    order = local.sh(f"cd orders; '{sys.executable}' orders.py").splitlines()[7].split()[0]
+    page.goto(f"{page.url.split('#')[0]}#shop-order/{order}")
+    shows(page, "#timeline li >> nth=0", '"compensating" → "compensated"')
+    look(page, "console-timeline")
+    page.click("#timeline dd div:has(b:text-is('authorize')) a")
+    shows(page, "h1", "payment")
+    shows(page, "#timeline .linked", "refused")
+    look(page, "console-linked")
+    page.click("#timeline .linked .title a >> nth=0")
+    shows(page, "h1", "shop-order")
+    shows(page, "#timeline .linked", '"reserving" → "authorizing"')
+
+    local.sh("""isxctl entity account put long --data '{}'; isxctl entity account put short --data '{}'
+                isxctl entity account send long --to account/short --action merge --data '{"n":1}'
+                for n in $(seq 30); do isxctl entity account put long --data "{\\"n\\":$n.50}"; done""")
+    enter(page, "#query", "account/long")
+    shows(page, "#timeline li >> nth=0", "29.50 → 30.50")
+    page.click("text=Older")
+    shows(page, "#timeline li >> nth=-1", "version 1 ")
+    look(page, "console-older")
+    page.click("#timeline dd a")
+    shows(page, "#timeline .linked", "from account/long")
+    page.click("#timeline .linked .title a >> nth=0")
+    shows(page, "#timeline .linked", "merge to account/short")
 
 
 def check_trouble(page, local):
@@ -155,8 +291,8 @@ def check_trouble(page, local):
     page.context.clear_cookies()
     shows(page, "#verdict", "The login has ended")
     page.goto(local.sh("isxctl console"))
-    shows(page, "#verdict", "Shards are unavailable")
-    shows(page, "#findings", "n2, n3")
+    shows(page, "#verdict", "Health: CRITICAL")
+    shows(page, "#findings", "n3 does not answer")
     shows(page, "#ops", "The directory does not answer")
     look(page, "console-alone")
 
@@ -174,7 +310,9 @@ with cluster.running() as local, sync_playwright() as playwright:
     assert "login" not in page.url
     for address in (f"{page.url}/", page.url.removesuffix("console")):
         page.goto(address)
-        shows(page, "#verdict", "All shards serve")
-    for check in (check_charts, check_service, check_text_stays_text, check_entity, check_handlers, check_trouble):
+        shows(page, "#verdict", "Health: OK")
+    for check in (check_charts, check_service, check_text_stays_text, check_entity):
+        check(page, local)
+    for check in (check_handlers, check_timeline, check_trouble):
         check(page, local)
     assert all("Failed to load" in error for error in errors), errors
