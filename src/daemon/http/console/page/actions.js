@@ -71,7 +71,7 @@ export async function perform({ dataset: { action: json = "", subject, data } })
   const action = JSON.parse(json);
   const { label, done, warning } = VERBS[action.verb];
   if (warning) {
-    const reason = action.verb === "drop" && field("Reason, for the audit trail", "text");
+    const reason = action.verb === "drop" && field("Reason", "text");
     const content = [data && element("pre", data), note(`${warning} This cannot be undone.`), reason];
     if (!(await ask(`${label} ${subject}?`, content, element("button.bad", `${label} message`)))) return null;
     if (reason) action.because = reason.value;
