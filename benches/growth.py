@@ -3,8 +3,9 @@
 
     ISX_BIN=target/release benches/growth.py [CASE...]
 
-The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly and follow.
-Each starts its own clusters. With ISX_OLD_BIN set to the programs of another build, the case builds compares the two.
+The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly, follow and
+history. Each starts its own clusters. With ISX_OLD_BIN set to the programs of another build, the case builds compares
+the two.
 """
 
 import contextlib
@@ -340,8 +341,42 @@ def follow() -> None:
             report("an idle second of 3,000 shards with a collector, against none", base, cluster.idle(20))
 
 
+def history() -> None:
+    for retention in ("30d", "5s"):
+        with running() as plain, running() as retaining:
+            retaining.run(f"service set campaign --keep-history {retention}")
+
+            def put_cost(cluster: Cluster) -> float:
+                """Includes the checkpoints and trims that the puts cause later."""
+                before, count = cluster.cpu(), sum(cluster.bench("put") for _ in range(3))
+                time.sleep(6)
+                cluster.settle()
+                return (cluster.cpu() - before) / count
+
+            rounds = [[put_cost(cluster) for cluster in (plain, retaining)] for _ in range(4)]
+            base, other = map(statistics.median, zip(*rounds[1:], strict=True))
+            report(f"put with {retention} of history, against none", base, other)
+    with running() as plain, running() as retaining:
+        retaining.run("service set campaign --keep-history 30d")
+        for cluster in (plain, retaining):
+            done = 0
+            while done < 200 * 1_000:
+                done += cluster.bench("put", keys=200)
+            cluster.settle()
+
+        def get_cost(cluster: Cluster) -> float:
+            before, count = cluster.cpu(), cluster.bench("get", keys=200)
+            return (cluster.cpu() - before) / count
+
+        for name, cost in [("get", get_cost), ("list", lambda cluster: cluster.listing("campaign?limit=200"))]:
+            rounds = [[cost(cluster) for cluster in (plain, retaining)] for _ in range(5)]
+            base, other = map(statistics.median, zip(*rounds, strict=True))
+            report(f"{name} behind 1,000 retained versions per entity, against none", base, other)
+
+
 if __name__ == "__main__":
-    functions = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly, follow)
+    sizes = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap)
+    functions = (*sizes, lanes, costly, follow, history)
     cases = {case.__name__: case for case in functions}
     if "ISX_OLD_BIN" in os.environ:
         cases["builds"] = builds

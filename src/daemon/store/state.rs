@@ -522,8 +522,9 @@ impl State for Store {
         let hash = hash(&key);
         let before = self.active.put(&key, value.as_deref(), hash);
         // Rows of journals and history are rarely read, and must not evict the rows of entities.
-        let cached = value.as_deref().filter(|_| !extension::is_side_row(&key));
-        self.reader.cache().changed(&key, cached, hash);
+        if !extension::is_side_row(&key) {
+            self.reader.cache().changed(&key, value.as_deref(), hash);
+        }
         self.undo.note(key, length, before);
     }
 

@@ -12,7 +12,7 @@ use super::cleanup::{INTERVAL_MS_MAX, PROPOSAL_TIMEOUT};
 use crate::waiting::{Waiter, Waiting};
 
 /// A pass starts when the oldest row is overdue by this fraction of the retention.
-const OVERDUE_FRACTION: u64 = 8;
+const OVERDUE_FRACTION: u64 = 4;
 
 /// What a shard's service allows beyond the retention that the shard itself stores.
 #[derive(Debug, Clone, Copy)]
