@@ -367,6 +367,7 @@ const NEVER: &[(&str, &str)] = &[
         "daemon/http/details.rs",
         "answers a read, and marks the write's outcome unknown",
     ),
+    ("daemon/http/history.rs", "answers a read, which changes nothing"),
     ("daemon/http/inbox.rs", "reports an outcome from the entity's log"),
     ("daemon/http/problem.rs", "gives each code its status"),
     ("daemon/shell/gateway/caller.rs", "judges the length of a body alone"),

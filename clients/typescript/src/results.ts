@@ -200,6 +200,9 @@ export interface TimelineEntry<D = JsonObject> {
   /** The first 16 of `sentTotal` messages. */
   sent: SentMessage[];
   sentTotal: number;
+  /** `schedule` says when the timer fires, such as `after 5m`. It is null if the timer was cancelled. */
+  timers: { name: string; schedule: string | null }[];
+  expires: string | null;
   data?: unknown;
   dataExcerpt?: Excerpt;
   reply?: unknown;

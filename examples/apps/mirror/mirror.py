@@ -50,13 +50,15 @@ def mirror(client: isx.Client, service: str, db: sqlite3.Connection) -> None:
     while True:
         try:
             follow(client, service, db)
-        except isx.NotFound as error:
+        except isx.IsxError as error:
             db.rollback()
-            if position(db) is None:
+            # The service was dropped, or has reclaimed a delete that this mirror has not seen. After a restore,
+            # the position is that of another cluster, which is a bad request.
+            if position(db) is None or error.code not in ("ISX-1303", "ISX-1304"):
                 raise
-            # The service was dropped or restored, or has reclaimed a delete that this mirror has not seen.
             print(f"gap: the position has expired, so the mirror starts again: {error}", file=sys.stderr)
             with db:
+                db.execute("INSERT INTO changes (after_gap) VALUES (1)")
                 db.execute("DELETE FROM entities")
                 db.execute("UPDATE position SET cursor = NULL")
 

@@ -1,6 +1,9 @@
 //! An entity's timeline as text. Everything that users wrote is shown as text, whatever it holds.
+use std::collections::{BTreeMap, BTreeSet};
+
 use isx_protocol::history::json::{document_of, name_of, outcome_of};
-use isx_protocol::history::{Event, EventSource, Excerpt, TimelineEntry, diff};
+use isx_protocol::history::{Event, EventOutcome, EventSource, Excerpt, TimelineEntry, diff};
+use isx_protocol::key::Position;
 
 use super::text::{counted, span, timestamp};
 use super::{json, visible};
@@ -52,8 +55,41 @@ pub(crate) fn changes(old: Option<&[u8]>, new: Option<&[u8]>, is_wide: bool) -> 
     Vec::from_iter(changes.map(|change| format!("{} {} -> {}", change.path, value(change.old), value(change.new))))
 }
 
+/// What went wrong with a sent message at its receiver, by receiver, session and number.
+pub(crate) type Troubles = BTreeMap<(Position, u64, u64), String>;
+
+/// Describes the newest event of a message at its receiver, unless it took effect at the first attempt.
+pub(crate) fn trouble(event: &Event) -> Option<String> {
+    let attempt = event.failures + 1;
+    match (&event.outcome, &event.last_error) {
+        (EventOutcome::Failed(error), _) => Some(format!("attempt {attempt} failed there: {error}")),
+        (EventOutcome::Parked(error), _) => Some(format!("parked there after attempt {attempt}: {error}")),
+        (EventOutcome::Refused(reason), _) => Some(format!("refused there: {reason}")),
+        (_, Some(error)) => Some(format!("applied there at attempt {attempt}, after: {error}")),
+        _ => None,
+    }
+}
+
+/// Oldest first, from entries that are newest first. A message's arrival is left out if its handler's entry says the same.
+pub(crate) fn story(entries: &[TimelineEntry], troubles: &Troubles, with_diff: bool, is_wide: bool) -> String {
+    let (mut handled, mut texts) = (BTreeSet::new(), Vec::new());
+    for item in entries {
+        if let EventSource::Message { from, session, number } = &item.event.source {
+            let is_quiet =
+                item.before.is_none() && item.event.sent.is_empty() && item.event.outcome == EventOutcome::Applied;
+            if item.event.is_handler {
+                handled.insert((from, session, number));
+            } else if is_quiet && !is_wide && handled.contains(&(from, session, number)) {
+                continue;
+            }
+        }
+        texts.push(entry(item, troubles, with_diff, is_wide));
+    }
+    texts.into_iter().rev().collect()
+}
+
 /// A heading, and below it a line for each detail. The entry must have its documents if `with_diff` is set.
-pub(crate) fn entry(entry: &TimelineEntry, with_diff: bool, is_wide: bool) -> String {
+fn entry(entry: &TimelineEntry, troubles: &Troubles, with_diff: bool, is_wide: bool) -> String {
     let (event, (outcome, error)) = (&entry.event, outcome_of(&entry.event));
     let version = entry
         .before
@@ -61,7 +97,8 @@ pub(crate) fn entry(entry: &TimelineEntry, with_diff: bool, is_wide: bool) -> St
         .map_or_else(|| "-".to_owned(), |_| format!("v{}", entry.id.version));
     let is_deleted = entry.after.as_ref().is_some_and(|after| !after.exists) && event.action != "delete";
     let mut heading = cause(event) + if is_deleted { ", deleted the entity" } else { "" };
-    if event.is_handler && (event.failures > 0 || ["failed", "parked"].contains(&outcome)) {
+    // The refusal that follows a last attempt is no attempt itself.
+    if event.is_handler && outcome != "refused" && (event.failures > 0 || outcome != "applied") {
         heading += &format!(", attempt {}", event.failures + 1);
     }
     if let Some(waited_ms @ 1_000..) = event.queued_ms.map(|queued_ms| entry.time_ms.saturating_sub(queued_ms)) {
@@ -95,9 +132,27 @@ pub(crate) fn entry(entry: &TimelineEntry, with_diff: bool, is_wide: bool) -> St
             "sent",
             format!("{action} to {to} (message {}.{}) {data}", sent.session, sent.number),
         ));
+        let trouble = troubles.get(&(sent.to.clone(), sent.session, sent.number));
+        details.extend(trouble.map(|trouble| ("", format!("  {trouble}"))));
     }
     if let more @ 1.. = (event.sent_total as usize).saturating_sub(event.sent.len()) {
         details.push(("sent", counted(more, "more message")));
+    }
+    details.extend(event.timers.iter().map(|timer| {
+        let when = timer.schedule_text().map(|when| format!("set {when}"));
+        (
+            "timer",
+            format!("{} {}", timer.name, when.as_deref().unwrap_or("cancelled")),
+        )
+    }));
+    if let Some((before, after)) = entry.before.as_ref().zip(entry.after.as_ref())
+        && after.exists
+        && before.expires_ms != after.expires_ms
+    {
+        details.push((
+            "expires",
+            after.expires_ms.map_or_else(|| "never".to_owned(), timestamp),
+        ));
     }
     details.extend(event.reply.as_ref().map(|reply| ("reply", excerpt(reply))));
     if let (EventSource::Request { id, .. }, true) = (&event.source, is_wide) {

@@ -29,6 +29,10 @@ isxctl entity job put j-1 --data '{}'
 isxctl entity job call j-1 run --no-wait --request-id r-0000000000000000000000000w
 isxctl handler skip job --key j-1 --id $(isxctl entity job inbox j-1 -o name) --yes
 isxctl entity job call j-1 run --no-wait --request-id r-0000000000000000000000000g
+# A service with history, in which one entity has two versions.
+isxctl service create kept --timeout 20s
+isxctl service set kept --keep-history 1d --timeout 20s
+for n in 1 2; do isxctl entity kept put k-1 --data "{\"n\":$n}"; done
 isxctl rule set eu --service campaign --prefix eu- --yes
 isxctl user create ada --role viewer
 isxctl token create --name n9 --out n9.line
@@ -65,5 +69,6 @@ LOCAL=$PWD
 DONE=$done
 RUNS=$runs
 MESSAGE=$(isxctl entity job inbox j-1 -o name)
+WRITER=$(isxctl entity kept history k-1 --timeline -o json | sed -n 's/.*"user": *"\([^"]*\)".*/\1/p' | head -1)
 TOKEN=$(isxctl token list -o plain --columns TOKEN,NAME | grep n9 | cut -f1)
 END

@@ -76,7 +76,7 @@ undo_a_family() {
     undo=(isxctl undo --by importer --since "$start")
     fails 3 'no changes by' isxctl undo --by nobody --since "$start"
     fails 5 'reaches back to' isxctl undo --by importer --since 1h
-    says '2 to create again' "${undo[@]}" --dry-run
+    fails 10 '2 to create again' "${undo[@]}" --dry-run
     fails 13 consent "${undo[@]}"
     fails 3 . isxctl campaign get c-1
     fails 10 'sender +version 2 sent messages' "${undo[@]}" --yes
@@ -93,6 +93,63 @@ undo_a_family() {
     says '"reach":7' isxctl profile get p-1 -o plain
     fails 5 'sent messages' isxctl campaign revert sender --to 1
     isxctl campaign revert sender --to 1 --force
+}
+
+undo_actions() {
+    local children='[{"key":"a-1"},{"key":"a-2","status":"paused","paused_because":"legal"}]'
+    isxctl campaign put acting --data "{\"name\":\"a\",\"profiles\":$children}" --wait children
+    local before=$(isxctl profile export --prefix a- -q) start=$(now)
+    same() { [ "$(isxctl profile export --prefix a- -q | sed 's/"version":[0-9]*//')" = "$(sed 's/"version":[0-9]*//' <<< "$before")" ]; }
+    as importer campaign patch acting --set status=paused --set paused_because=oops
+    says '3 reverted' isxctl undo --by importer --since "$start" --yes
+    same
+    isxctl campaign patch acting --set status=paused --set paused_because=again
+    says '3 reverted' isxctl campaign revert acting --to 3 --yes
+    same
+
+    # The cascade is still under way when its parent returns.
+    start=$(now)
+    isxctl activity park campaign/acting profile/a-1 --because test
+    as importer campaign delete acting --cascade apply --yes
+    fails 10 'campaign/acting +1 message outstanding' command isxctl undo --by importer --since "$start" --yes --timeout 2s
+    isxctl activity unpark campaign/acting profile/a-1
+    isxctl undo --by importer --since "$start" --yes
+    same
+}
+
+undo_around_timers_and_erasures() {
+    printf '%s\n' 'service = "ad"' 'fields.ends = { type = "timestamp" }' 'fields.n = { type = "integer", default = 0 }' \
+        'timer.end.at = "ends"' '[[accept]]' 'call = "end"' 'from = "ad"' 'ops = [{ op = "inc", path = "n", value = 1 }]' > ad.toml
+    isxctl service create ad --replicas 1 --schema ad.toml
+    isxctl service set ad --keep-history 1d
+    isxctl entity ad put ended --data '{"ends":"2020-01-01T00:00:00Z"}'
+    await 'isxctl entity ad get ended -o plain | grep \"n\":1'
+    for key in erased expired unchanged; do isxctl entity ad put $key --data '{}'; done
+    local start=$(now)
+    as importer entity ad patch ended --set ends=2090-01-01T00:00:00Z
+    as importer entity ad patch expired --set n=5 --ttl 1s
+    as importer entity ad patch erased --set n=5
+    for key in erased unchanged; do isxctl entity ad history $key --erase --yes; done
+    await '! isxctl entity ad get expired'
+    fails 10 'ad/erased +its older history was erased' isxctl undo --by importer --since "$start" --service ad --yes -o table
+    fails 10 '"incomplete": 1,' isxctl undo --by importer --since "$start" --service ad --yes -o json
+    says '"n":0' isxctl entity ad get expired -o plain
+    says 'expires +20' isxctl entity ad history expired
+    await delivered
+    says '"ends":"2020-01-01T00:00:00Z".*"n":1|"n":1.*"ends":"2020' isxctl entity ad get ended -o plain
+    [ -z "$(isxctl entity ad timers ended -o name)" ]
+
+    isxctl service set ad --keep-history off --yes
+    fails 5 'keeps no history' isxctl entity ad get ended --version 1
+    isxctl service set ad --keep-history 1d
+    fails 5 'reaches back to' isxctl entity ad get ended --version 1
+
+    start=$(now)
+    isxctl service drop ad --with-data --confirm ad
+    isxctl service create ad --replicas 1
+    isxctl service set ad --keep-history 1d
+    fails 5 'reaches back to' isxctl entity ad get ended --at "$start"
+    fails 5 'reaches back to' isxctl entity ad get ended --version 1
 }
 
 # An import overwrites `$1` campaigns, while another user increments every tenth of them again and again.

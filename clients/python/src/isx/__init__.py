@@ -21,7 +21,7 @@ from ._errors import (
 )
 from ._fake import FakeEntity
 from ._handling import HandlerEntity, HandlerMessage, Refuse, TimerTick
-from ._history import Excerpt, FieldChange, SentMessage, TimelineEntry, TimelinePage
+from ._history import Excerpt, FieldChange, SentMessage, TimelineEntry, TimelinePage, TimerChange
 from ._json import Number, Object, dumps
 from ._options import (
     CallOptions,
@@ -113,6 +113,7 @@ __all__ = [
     "TimelinePage",
     "TimelineQuery",
     "Timer",
+    "TimerChange",
     "TimerTick",
     "Unavailable",
     "UnknownOutcome",

@@ -28,6 +28,13 @@ class SentMessage(Struct, frozen=True, rename="camel"):
     data_excerpt: Excerpt | None = None
 
 
+class TimerChange(Struct, frozen=True):
+    """`schedule` says when the timer fires, such as `after 5m`. It is None if the timer was cancelled."""
+
+    name: str
+    schedule: str | None
+
+
 class FieldChange(Struct, frozen=True):
     """`kind` distinguishes a missing field from one that is null."""
 
@@ -62,6 +69,8 @@ class TimelineEntry(Struct, Generic[D], frozen=True, kw_only=True, rename="camel
     sent: list[SentMessage] = field(default_factory=list)
     """The first 16 of `sent_total` messages."""
     sent_total: int = 0
+    timers: list[TimerChange] = field(default_factory=list)
+    expires: datetime | None = None
     data: Any = None
     data_excerpt: Excerpt | None = None
     reply: Any = None

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::args::{span, within};
+use crate::args::within;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -256,8 +256,8 @@ Retention without it:
     History {
         /// Entity key
         key: String,
-        /// Show only history newer than this
-        #[arg(long, value_name = "SPAN", value_parser = span)]
+        /// Show only history newer than this: a duration such as 2h, or an instant such as 2026-12-28T09:10Z
+        #[arg(long, value_name = "TIME|SPAN", value_parser = timeline::parse_since)]
         since: Option<Duration>,
         /// The options of a retained history.
         #[command(flatten)]

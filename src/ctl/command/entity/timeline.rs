@@ -2,12 +2,14 @@
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
 use serde_json::json;
 
 use isx_client::{Client, ClientError, TimelineQuery};
 use isx_protocol::error::Code;
-use isx_protocol::history::json::{Object, array, entry};
-use isx_protocol::history::{ENTRIES_MAX, Timeline};
+use isx_protocol::history::json::{Object, array, entry, name_of};
+use isx_protocol::history::{At, ENTRIES_MAX, EventSource, Timeline};
+use isx_protocol::key::Position;
 use isx_protocol::units::{instant_text, millis};
 
 use super::history::history;
@@ -17,7 +19,11 @@ use crate::exit;
 use crate::render::shell::command;
 use crate::render::table::Format;
 use crate::render::text::{counted, now_ms, timestamp};
-use crate::render::{json, timeline, visible};
+use crate::render::timeline::{self, Troubles};
+use crate::render::{json, visible};
+
+/// The text of a timeline looks at so many receivers of its messages.
+const RECEIVERS_MAX: usize = 20;
 
 /// What to show of an entity's history.
 #[derive(Debug, Clone, Args)]
@@ -36,6 +42,12 @@ pub struct HistoryArgs {
     pub(crate) erase: bool,
 }
 
+/// Parses a duration, or an instant as its age.
+pub(super) fn parse_since(text: &str) -> Result<Duration, String> {
+    let age = |at: At| Duration::from_millis(now_ms().saturating_sub(at.time_ms(now_ms()).unwrap_or(0)));
+    crate::args::span(text).or_else(|_| At::parse_time(text).map(age))
+}
+
 pub(super) async fn run(
     env: &Environment,
     service: &str,
@@ -46,55 +58,111 @@ pub(super) async fn run(
     if args.erase {
         return erase(env, service, key).await;
     }
+    let from_ms = since.map_or(0, |since| now_ms().saturating_sub(millis(since)));
     // Programs that read the list of recent versions keep getting it when history is turned on.
     let is_required = args.timeline || args.diff;
     if !is_required && (!env.format().is_table() || env.has_list_flags()) {
         return history(env, service, key, since).await;
     }
-    let from_ms = since.map_or(0, |since| now_ms().saturating_sub(millis(since)));
-    match read(&env.connect().await?, service, key, from_ms, &args).await {
+    let client = env.connect().await?;
+    let (all, has_older) = match read(&client, service, key, from_ms, &args).await {
         Err(ClientError::Refused(error))
             if !is_required && matches!(error.code, Code::NotRetained | Code::ProtocolVersion) =>
         {
-            history(env, service, key, since).await
+            return history(env, service, key, since).await;
         }
-        Ok(all) if !is_required && all.entries.is_empty() => history(env, service, key, since).await,
-        all => print(env, service, key, &all?, args.diff),
+        Ok((all, false)) if !is_required && all.entries.is_empty() => return history(env, service, key, since).await,
+        other => other?,
+    };
+    let troubles = match env.format().is_table() {
+        true => troubles(&client, &Position::new(service, key), &all).await,
+        false => Troubles::new(),
+    };
+    let oldest = all.entries.iter().rev().find_map(|entry| entry.before.as_ref());
+    match oldest.map_or(all.version, |before| before.version) {
+        _ if all.next.is_some() => env.say_even_if_quiet(&format!(
+            "{service}/{key}: these are the newest {} entries; --limit shows more",
+            all.entries.len()
+        )),
+        _ if has_older => env.say(&format!("{service}/{key}: --since leaves out older entries")),
+        0 => {}
+        version => env.say(&format!(
+            "{service}/{key}: this timeline begins after version {version}"
+        )),
     }
+    print(env, (service, key), &all, &troubles, args.diff)
 }
 
-/// Joins pages. `next` stays if the limit has cut the timeline.
+/// Looks for the latest sent messages in the recent timelines of their receivers. It passes over those that it cannot read.
+async fn troubles(client: &Client, entity: &Position, all: &Timeline) -> Troubles {
+    let mut receivers = Vec::new();
+    for sent in all.entries.iter().flat_map(|entry| &entry.event.sent) {
+        if receivers.len() < RECEIVERS_MAX && !receivers.contains(&&sent.to) {
+            receivers.push(&sent.to);
+        }
+    }
+    let mut query = TimelineQuery::default();
+    (query.limit, query.documents) = (ENTRIES_MAX, false);
+    let pages = join_all(receivers.iter().map(|to| {
+        let (service, key) = to.parts();
+        client.timeline(service, key.unwrap_or_default(), query)
+    }));
+    let mut troubles = Troubles::new();
+    for (to, page) in receivers.iter().zip(pages.await) {
+        for event in page
+            .iter()
+            .flat_map(|page| page.entries.iter().rev())
+            .map(|entry| &entry.event)
+        {
+            if let EventSource::Message { from, session, number } = &event.source
+                && name_of(from) == name_of(entity)
+            {
+                let message = ((*to).clone(), *session, *number);
+                match timeline::trouble(event) {
+                    Some(trouble) => troubles.insert(message, trouble),
+                    None => troubles.remove(&message),
+                };
+            }
+        }
+    }
+    troubles
+}
+
+/// Joins pages. `next` stays if the limit has cut the timeline. Also returns whether there are entries before `from_ms`.
 async fn read(
     client: &Client,
     service: &str,
     key: &str,
     from_ms: u64,
     args: &HistoryArgs,
-) -> Result<Timeline, ClientError> {
+) -> Result<(Timeline, bool), ClientError> {
     let (mut query, mut entries) = (TimelineQuery::default(), Vec::new());
     query.documents = args.diff;
     loop {
         query.limit = (args.limit - entries.len() as u32).min(ENTRIES_MAX);
         let mut page = client.timeline(service, key, query).await?;
-        if page.entries.last().is_some_and(|oldest| oldest.time_ms < from_ms) {
+        let has_older = page.entries.last().is_some_and(|oldest| oldest.time_ms < from_ms);
+        if has_older {
             page.next = None;
         }
         entries.extend(page.entries.drain(..).filter(|entry| entry.time_ms >= from_ms));
         query.before = page.next;
         if page.next.is_none() || entries.len() >= args.limit as usize {
             page.entries = entries;
-            return Ok(page);
+            return Ok((page, has_older));
         }
     }
 }
 
-fn print(env: &Environment, service: &str, key: &str, all: &Timeline, with_diff: bool) -> Ended {
+fn print(
+    env: &Environment,
+    (service, key): (&str, &str),
+    all: &Timeline,
+    troubles: &Troubles,
+    with_diff: bool,
+) -> Ended {
     if all.version == 0 && all.entries.is_empty() {
-        let error = CtlError::new(
-            exit::NOT_FOUND,
-            format!("there is no {service}/{key}, and no history of it"),
-        );
-        return Err(error.next(command!("isxctl entity {} list", service)));
+        return Err(not_found(service, key));
     }
     let items = || all.entries.iter().map(|item| entry(item, false, with_diff));
     let text = match env.format() {
@@ -116,29 +184,16 @@ fn print(env: &Environment, service: &str, key: &str, all: &Timeline, with_diff:
                 visible::plain_cell(Some(&cause))
             )
         })),
-        // A story reads from its start.
         Format::Table | Format::Wide => {
-            let is_wide = env.format() == Format::Wide;
-            String::from_iter(
-                all.entries
-                    .iter()
-                    .rev()
-                    .map(|entry| timeline::entry(entry, with_diff, is_wide)),
-            )
+            timeline::story(&all.entries, troubles, with_diff, env.format() == Format::Wide)
         }
     };
-    let oldest = all.entries.iter().rev().find_map(|entry| entry.before.as_ref());
-    match oldest.map_or(all.version, |before| before.version) {
-        _ if all.next.is_some() => env.say_even_if_quiet(&format!(
-            "{service}/{key}: these are the newest {} entries; --limit shows more",
-            all.entries.len()
-        )),
-        0 => {}
-        version => env.say(&format!(
-            "{service}/{key}: this timeline begins after version {version}"
-        )),
-    }
     env.print_document(&text)
+}
+
+fn not_found(service: &str, key: &str) -> CtlError {
+    let text = format!("there is no {service}/{key}, and no history of it");
+    CtlError::new(exit::NOT_FOUND, text).next(command!("isxctl entity {} list", service))
 }
 
 async fn erase(env: &Environment, service: &str, key: &str) -> Ended {
@@ -148,12 +203,13 @@ async fn erase(env: &Environment, service: &str, key: &str) -> Ended {
     // A mistyped key must not look like a successful erasure. Rows of a history that was just turned off are still erased.
     match client.timeline(service, key, query).await {
         Ok(page) if page.version == 0 && page.entries.is_empty() && page.next.is_none() => {
-            return Err(CtlError::new(
-                exit::NOT_FOUND,
-                format!("there is no {service}/{key}, and no history of it"),
-            ));
+            return Err(not_found(service, key));
         }
-        Err(ClientError::Refused(error)) if error.code == Code::NotRetained => {}
+        Err(ClientError::Refused(error)) if error.code == Code::NotRetained => {
+            if client.history(service, key).await?.is_empty() {
+                return Err(not_found(service, key));
+            }
+        }
         other => drop(other?),
     }
     env.consent(&format!("erase the history of {service}/{key} for good"))?;

@@ -127,7 +127,8 @@ async fn follow(env: &Environment, watch: &mut Watch, limit: Option<u64>, from_s
         if is_last && resynced > 0 {
             if with_old && !from_start {
                 tell(&format!(
-                    "gap: {resynced} changes follow versions that are not retained\n"
+                    "gap: versions may be missing before {}\n",
+                    crate::render::text::counted(resynced as usize, "change")
                 ));
             } else if !from_start {
                 tell(&format!(

@@ -1,6 +1,7 @@
 //! A service's `--keep-history` and `--history-max`.
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::command::quota;
@@ -8,8 +9,11 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::shell::command;
 use crate::render::text::{size, timestamp};
-use isx_client::Client;
+use isx_client::{Client, ClientError};
+use isx_protocol::error::Code;
+use isx_protocol::history::wire::HistorySearch;
 use isx_protocol::id::RequestId;
+use isx_protocol::key::KeyRange;
 use isx_protocol::operator::Order;
 use isx_protocol::quota::{HistoryLimit, QuotaChange, QuotaStatus};
 use isx_protocol::request::Request;
@@ -92,23 +96,58 @@ impl HistoryChange {
         })
     }
 
-    /// Waits until every shard records its history, so that each write after the command is retained.
+    /// Waits until every shard has the setting, so that it holds for each write after the command.
     pub(super) async fn wait(&self, client: &Client, service: &str) -> Result<(), CtlError> {
         let deadline = Instant::now() + client.timeout();
-        while self.new.is_some() {
-            let status = quota::status(client).await?;
-            let setting = status.quotas.history.get(service).map(|&(setting, _)| setting);
-            if status.history.get(service).map(|usage| usage.setting) >= setting {
-                break;
+        let mut ranges = Vec::new();
+        if self.new.is_none() {
+            let shards = client.map().await?.shards.into_iter().map(|shard| shard.range);
+            ranges.extend(shards.filter(|range| range.service() == service));
+        }
+        loop {
+            let is_done = match self.new {
+                Some(_) => is_recording(client, service).await?,
+                None => have_stopped(client, &mut ranges).await?,
+            };
+            if is_done {
+                return Ok(());
             }
             if Instant::now() >= deadline {
-                let text = format!("the setting is stored, but not all shards of {service} record their history yet");
+                let text = format!(
+                    "the setting is stored, but not all shards of {service} have it yet; repeat the command to wait for them"
+                );
                 return Err(CtlError::new(exit::TIME_LIMIT, text).next(command!("isxctl service show {}", service)));
             }
             tokio::time::sleep(POLL).await;
         }
-        Ok(())
     }
+}
+
+async fn is_recording(client: &Client, service: &str) -> Result<bool, CtlError> {
+    let status = quota::status(client).await?;
+    let setting = status.quotas.history.get(service).map(|&(setting, _)| setting);
+    Ok(status.history.get(service).map(|usage| usage.setting) >= setting)
+}
+
+/// Removes the ranges whose shards refuse to read history. The directory has no reports of a service without it.
+async fn have_stopped(client: &Client, ranges: &mut Vec<KeyRange>) -> Result<bool, CtlError> {
+    while let Some(range) = ranges.last() {
+        let search = HistorySearch {
+            from: range.start.clone(),
+            to: range.end.clone(),
+            resume: Bytes::from_static(&[u8::MAX]),
+            since_ms: 0,
+            user: None,
+            cascades: false,
+        };
+        match client.request_history(Request::SearchHistory(Box::new(search))).await {
+            Err(ClientError::Refused(error)) if matches!(error.code, Code::NotRetained | Code::ProtocolVersion) => {
+                ranges.pop();
+            }
+            other => return Ok(other.map(|_| false)?),
+        }
+    }
+    Ok(true)
 }
 
 /// A service's setting, size and reach, as a line and as JSON. `None` if it keeps no history.

@@ -2,8 +2,9 @@
 //!
 //! A plan and a run are the same pass: until the operator agrees, the client only tries each write. The run reads each timeline
 //! again, so it needs no memory of the plan and can be repeated.
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -11,48 +12,60 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use isx_client::{Client, ClientError, TimelineQuery};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, Proof};
+use isx_protocol::history::json::name_of;
 use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch};
+use isx_protocol::history::{At, SentMessage};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use isx_protocol::schema::{Document, Schema};
+use isx_protocol::timer::Schedule;
 use isx_protocol::units::instant_text;
 
 use super::report::Report;
-use super::select::{Examination, Finding, Parents, Selection, Verdict};
+use super::select::{ERASED, Examination, Finding, Parents, Selection, Verdict};
+use crate::command::quota;
 use crate::command::restore::document::{Saved, change};
 use crate::command::restore::timers;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::unexpected;
-use crate::render::text::now_ms;
-use crate::screen::Progress;
+use crate::render::text::{counted, now_ms};
 
 const IN_FLIGHT: usize = 256;
 /// An entity is examined again when its version has changed before the write, at most so often.
 const ATTEMPTS: usize = 3;
+const POLL: Duration = Duration::from_millis(20);
 
 pub(super) struct Job<'a> {
     pub(super) env: &'a Environment,
     pub(super) client: &'a Client,
     pub(super) schemas: BTreeMap<String, Schema>,
-    pub(super) is_forced: bool,
+    /// The services that keep history.
+    pub(super) retaining: BTreeSet<String>,
+    /// For a revert, whether it has `--force`.
+    revert: Option<bool>,
+    /// False once some messages have not arrived in time. The others are then not waited for.
+    is_patient: Cell<bool>,
+    /// Whether some parent of this pass has sent messages.
+    has_sent: Cell<bool>,
     pub(super) report: RefCell<Report>,
     parents: RefCell<Parents>,
     /// In a plan, what would have become of each entity that has a relation.
     planned: RefCell<BTreeMap<Position, Verdict>>,
 }
 
-/// The entities of one service that may have selected changes.
+/// The changes to undo in one service.
 pub(super) struct Candidates {
     pub(super) service: String,
     pub(super) selection: Selection,
-    pub(super) keys: Vec<String>,
+    /// `None` if the service's history is to be searched.
+    pub(super) key: Option<String>,
 }
 
 impl<'a> Job<'a> {
-    pub(super) async fn new(env: &'a Environment, client: &'a Client, is_forced: bool) -> Result<Self, CtlError> {
+    pub(super) async fn new(env: &'a Environment, client: &'a Client, revert: Option<bool>) -> Result<Self, CtlError> {
         let Response::Schemas(records) = client.request(Request::ShowSchemas { service: None }).await? else {
             return Err(unexpected());
         };
@@ -61,16 +74,19 @@ impl<'a> Job<'a> {
             env,
             client,
             schemas: parsed.map(|schema| (schema.service.clone(), schema)).collect(),
-            is_forced,
+            retaining: quota::status(client).await?.quotas.history.into_keys().collect(),
+            revert,
+            is_patient: Cell::new(true),
+            has_sent: Cell::default(),
             report: RefCell::default(),
             parents: RefCell::default(),
             planned: RefCell::default(),
         })
     }
 
-    /// Searches a service's history. It fails if that does not reach back to the first selected time.
-    pub(super) async fn search(&self, service: &str, selection: Selection) -> Result<Candidates, CtlError> {
-        let (user, since_ms) = match &selection {
+    /// Searches a service's history. If that does not reach back far enough, it fails for a user's changes, and lists children as skipped.
+    async fn search(&self, service: &str, selection: &Selection) -> Result<Vec<String>, CtlError> {
+        let (user, since_ms) = match selection {
             Selection::User { name, since_ms, .. } => (Some(name.clone()), *since_ms),
             Selection::Cascades { since_ms } => (None, *since_ms),
             Selection::Versions(..) => return Err(unexpected()),
@@ -98,76 +114,80 @@ impl<'a> Job<'a> {
             if page.reaches_ms > since_ms {
                 let (since, reach) = (instant_text(since_ms), instant_text(page.reaches_ms));
                 let text = format!("the history of {service} reaches back to {reach}, and not to {since}");
-                return Err(CtlError::new(exit::REFUSED, text));
+                if matches!(selection, Selection::Cascades { .. }) {
+                    (self.report.borrow_mut()).skip(&Position::new(service, "*"), Verdict::Incomplete, &text);
+                    return Ok(Vec::new());
+                }
+                let later = self.env.again(&["--since="], &["--since", &reach]);
+                let hint = "; choose a later time, or other services with --service";
+                return Err(CtlError::new(exit::REFUSED, text + hint).next(later));
             }
             keys.extend(page.keys);
             next = page.next;
         }
         keys.dedup();
-        let service = service.to_owned();
-        Ok(Candidates {
-            service,
-            selection,
-            keys,
-        })
+        Ok(keys)
     }
 
     /// Goes through all candidates, which must list parents before their children. Deletes come last, children first.
+    ///
+    /// A service is searched only when the messages of its parents have arrived, including those that this pass has caused.
     pub(super) async fn pass(&self, all: &[Candidates]) -> Result<(), CtlError> {
         _ = (self.report.take(), self.parents.take(), self.planned.take());
-        let total = all.iter().map(|candidates| candidates.keys.len() as u64).sum();
-        let bar = self
-            .env
-            .progress(Some(total), "{msg} {bar:30} {pos} of {len}, {eta} left");
-        bar.set_message(if self.env.only_tries() { "planning" } else { "undoing" });
+        self.is_patient.set(true);
+        self.has_sent.set(false);
         let mut deletes = Vec::new();
         for candidates in all {
-            let (mut keys, mut postponed) = (Vec::from_iter(&candidates.keys), Vec::new());
+            let mut keys = match &candidates.key {
+                Some(key) => vec![key.clone()],
+                None if matches!(candidates.selection, Selection::Cascades { .. }) && !self.has_sent.get() => continue,
+                None => self.search(&candidates.service, &candidates.selection).await?,
+            };
             let schema = self.schemas.get(&candidates.service);
             let is_own_parent = schema.is_some_and(|schema| schema.parent_field(&candidates.service).is_some());
             // In a tree within one service, each round finds the children of the previous one.
             while !keys.is_empty() {
-                let verdicts = self.undo_all(candidates, &keys, false, &bar).await?;
+                let verdicts = self.undo_all(candidates, &keys, false).await?;
                 let with = |wanted| {
-                    verdicts
-                        .iter()
-                        .filter(move |(_, verdict)| *verdict == wanted)
-                        .map(|&(key, _)| key)
+                    let found = verdicts.iter().filter(|(_, verdict)| *verdict == wanted);
+                    Vec::from_iter(found.map(|&(key, _)| key.clone()))
                 };
-                postponed.push(Vec::from_iter(with(Some(Verdict::Delete))));
-                let unselected = Vec::from_iter(with(None));
+                deletes.push((candidates, with(Some(Verdict::Delete))));
+                let unselected = with(None);
                 keys = if is_own_parent && unselected.len() < keys.len() {
                     unselected
                 } else {
                     Vec::new()
                 };
             }
-            deletes.extend(postponed.into_iter().map(|keys| (candidates, keys)));
         }
-        for (candidates, keys) in deletes.iter().rev() {
-            self.undo_all(candidates, keys, true, &bar).await?;
+        for (candidates, keys) in deletes.iter().rev().filter(|(_, keys)| !keys.is_empty()) {
+            self.undo_all(candidates, keys, true).await?;
         }
-        bar.finish_and_clear();
         Ok(())
     }
 
     async fn undo_all<'k>(
         &self,
         candidates: &Candidates,
-        keys: &[&'k String],
+        keys: &'k [String],
         may_delete: bool,
-        bar: &Progress,
     ) -> Result<Vec<(&'k String, Option<Verdict>)>, CtlError> {
+        let bar = (self.env).progress(Some(keys.len() as u64), "{msg} {bar:30} {pos} of {len}, {eta} left");
+        let verb = if self.env.only_tries() { "planning" } else { "undoing" };
+        bar.set_message(format!("{verb} {}", candidates.service));
         let undo = async |key: &'k String| {
             let verdict = self.undo(candidates, key, may_delete).await?;
-            bar.inc(u64::from(may_delete || verdict != Some(Verdict::Delete)));
+            bar.inc(1);
             Ok((key, verdict))
         };
-        stream::iter(keys.iter().copied())
+        let verdicts = stream::iter(keys)
             .map(undo)
             .buffer_unordered(IN_FLIGHT)
             .try_collect()
-            .await
+            .await;
+        bar.finish_and_clear();
+        verdicts
     }
 
     /// Without `may_delete`, it leaves an entity that is to be deleted for later. `None` if the entity has no selected change.
@@ -187,6 +207,10 @@ impl<'a> Job<'a> {
             }
             if schema.is_some_and(|schema| !schema.children.is_empty()) && !finding.verdict.is_skip() {
                 self.parents.borrow_mut().insert(entity.clone(), finding.window);
+                if !may_delete && finding.has_sent {
+                    self.has_sent.set(true);
+                    self.follow_messages(service, key, &finding).await?;
+                }
             }
             let has_relations = schema.is_some_and(|schema| schema.children.len() + schema.parents.len() > 0);
             if has_relations && self.env.only_tries() {
@@ -200,7 +224,59 @@ impl<'a> Job<'a> {
         Ok(None)
     }
 
+    /// Waits until a parent's messages have arrived, and lists what of their effects cannot be undone.
+    async fn follow_messages(&self, service: &str, key: &str, finding: &Finding) -> Result<(), CtlError> {
+        let (entity, deadline) = (Position::new(service, key), Instant::now() + self.client.timeout());
+        for sent in &finding.sent {
+            let child = sent.to.parts().0;
+            if !self.retaining.contains(child) && self.is_for_child(service, sent) {
+                let why = format!(
+                    "{child} keeps no history, so `{}` from {} stays",
+                    sent.action,
+                    name_of(&entity)
+                );
+                self.report
+                    .borrow_mut()
+                    .skip(&Position::new(child, "*"), Verdict::Incomplete, &why);
+            }
+        }
+        while let outstanding @ 1.. = self.client.messages(service, key, None).await?.outstanding {
+            if !self.is_patient.get() || Instant::now() >= deadline {
+                self.is_patient.set(false);
+                let why = format!("{} outstanding", counted(outstanding as usize, "message"));
+                self.report.borrow_mut().skip(&entity, Verdict::Pending, &why);
+                break;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a message changes only a child's document, which can go back with its parent.
+    fn is_for_child(&self, service: &str, sent: &SentMessage) -> bool {
+        let receiver = self.schemas.get(sent.to.parts().0);
+        receiver.is_some_and(|schema| schema.parent_field(service).is_some() && schema.handler(&sent.action).is_none())
+    }
+
     pub(super) async fn examine(
+        &self,
+        service: &str,
+        key: &str,
+        selection: &Selection,
+    ) -> Result<Option<Finding>, CtlError> {
+        let mut finding = self.read_timeline(service, key, selection).await?;
+        if let Some(finding) = finding
+            .as_mut()
+            .filter(|finding| !finding.verdict.is_skip() && self.revert != Some(true))
+            && let Some(sent) = finding.sent.iter().find(|sent| !self.is_for_child(service, sent))
+        {
+            finding.detail = format!("its schema sent `{}` to {}", sent.action, name_of(&sent.to));
+            finding.verdict = Verdict::SideEffects;
+        }
+        Ok(finding)
+    }
+
+    async fn read_timeline(
         &self,
         service: &str,
         key: &str,
@@ -210,18 +286,43 @@ impl<'a> Job<'a> {
         let mut query = TimelineQuery::default();
         query.limit = 4;
         let mut page = self.client.timeline(service, key, query).await?;
-        let mut examination = Examination::new(selection, page.version, self.is_forced);
+        let mut examination = Examination::new(selection, page.version, self.revert == Some(true));
         loop {
             let is_complete = {
                 let parents = self.parents.borrow();
                 !page.entries.into_iter().all(|entry| examination.add(entry, &parents))
             };
             if is_complete || page.next.is_none() {
-                return Ok(examination.finish(is_complete, now_ms()));
+                let (has_versions, finding) = (examination.has_versions(), examination.finish(is_complete, now_ms()));
+                if finding.is_none() && !is_complete && self.revert.is_none() {
+                    self.list_if_erased(service, key, selection, (page.version, has_versions))
+                        .await?;
+                }
+                return Ok(finding);
             }
             (query.before, query.limit) = (page.next, 256);
             page = self.client.timeline(service, key, query).await?;
         }
+    }
+
+    /// Lists an entity whose timeline has lost a version of the selected time, because that may have been a selected one.
+    async fn list_if_erased(
+        &self,
+        service: &str,
+        key: &str,
+        selection: &Selection,
+        (version, has_versions): (u64, bool),
+    ) -> Result<(), CtlError> {
+        let is_lost = has_versions
+            || version > 0
+                && !selection.follows(
+                    version,
+                    self.client.get_at(service, key, At::Version(version)).await?.updated_ms,
+                );
+        if is_lost {
+            (self.report.borrow_mut()).skip(&Position::new(service, key), Verdict::Incomplete, ERASED);
+        }
+        Ok(())
     }
 
     /// Makes the finding's write, or turns the finding into a skip. Returns false if the entity has changed meanwhile.
@@ -238,7 +339,8 @@ impl<'a> Job<'a> {
         match self.client.write(write).await {
             Ok(written) => {
                 self.report.borrow_mut().wrote(&written);
-                finding.window.1 = written.updated_ms;
+                (finding.window.last_ms, finding.window.last_action_ms) = (written.updated_ms, written.updated_ms);
+                finding.has_sent |= !written.sent.is_empty();
             }
             Err(ClientError::Refused(error)) if matches!(error.code, Code::VersionConflict | Code::Exists) => {
                 return Ok(false);
@@ -272,7 +374,21 @@ impl<'a> Job<'a> {
             let timers = removed.timers.map(|row| codec::decode(&row)).transpose();
             saved.timers = timers.map_err(|_| unexpected())?.unwrap_or_default();
         }
-        let (parts, _) = timers::restore(&saved.timers, &[], schema, level::HISTORY);
+        let (mut parts, _) = timers::restore(&saved.timers, &[], schema, level::HISTORY);
+        // A timer of the schema that was due before the change must not fire again when its field goes back.
+        let [now, then] = [&finding.current, &finding.target].map(|at| Document::parse(at.document.as_ref()?).ok());
+        for rule in schema
+            .into_iter()
+            .flat_map(Schema::timers)
+            .filter(|_| finding.delete.is_none())
+        {
+            let [now, then] = [&now, &then].map(|document| rule.timer_for(document.as_ref()?));
+            if let Some(timer) = then.filter(|then| now.as_ref() != Some(then))
+                && matches!(timer.schedule, Schedule::At(due_ms) if due_ms < finding.window.first_ms)
+            {
+                parts = parts.restore_timer(timer, true);
+            }
+        }
         Ok(change(&saved, true, parts))
     }
 

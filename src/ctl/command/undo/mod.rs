@@ -13,15 +13,17 @@ use isx_protocol::units::instant_text;
 
 use self::job::{Candidates, Job};
 use self::select::{Selection, Verdict};
-use super::quota;
 use super::restore::documents::parents_first;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::Services;
 use crate::render::shell::command;
-use crate::render::text::now_ms;
+use crate::render::text;
 use crate::signals::Signals;
+
+/// Clocks that differ by more than this get a warning or an error. Unit: ms.
+const CLOCK_SKEW_MS: u64 = 2_000;
 
 /// Which changes to undo.
 #[derive(Debug, Clone, Args)]
@@ -69,22 +71,25 @@ fn note_lines(notes: &[String]) -> String {
 }
 
 pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
-    let now_ms = now_ms();
+    let now_ms = text::now_ms();
     let since_ms = args.since.time_ms(now_ms).unwrap_or_default();
     let until_ms = args.until.and_then(|until| until.time_ms(now_ms));
     if since_ms > until_ms.unwrap_or(u64::MAX) {
         return Err(CtlError::new(exit::USAGE, "--since is later than --until"));
     }
+    if since_ms > now_ms + CLOCK_SKEW_MS {
+        let text = format!("--since is in the future; it is {} now", instant_text(now_ms));
+        return Err(CtlError::new(exit::USAGE, text));
+    }
     let client = env.connect().await?;
-    let (job, map) = (Job::new(env, &client, false).await?, client.map().await?);
+    let (job, map) = (Job::new(env, &client, None).await?, client.map().await?);
     for name in &args.service {
         Services::of(&map).find(name)?;
     }
-    let kept = quota::status(&client).await?.quotas.history;
     let all = map.services.iter().map(|service| service.name.as_str());
     let is_named = |name: &str| args.service.is_empty() || args.service.iter().any(|named| named == name);
     let wanted = job.with_descendants(all.filter(|name| index::parts(name).is_none() && is_named(name)));
-    let (covered, without): (Vec<&str>, Vec<&str>) = wanted.into_iter().partition(|name| kept.contains_key(*name));
+    let (covered, without): (Vec<&str>, Vec<&str>) = wanted.into_iter().partition(|name| job.retaining.contains(*name));
     if covered.is_empty()
         || without
             .iter()
@@ -93,7 +98,7 @@ pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
         let text = format!("there is no history of {}", without.join(", "));
         return Err(CtlError::new(exit::REFUSED, text).next("isxctl service set SERVICE --keep-history 30d"));
     }
-    let notes = Vec::from_iter(
+    let mut notes = Vec::from_iter(
         (!without.is_empty()).then(|| format!("these keep no history, and stay as they are: {}", without.join(", "))),
     );
     let mut candidates = Vec::new();
@@ -106,38 +111,48 @@ pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
             },
             false => Selection::Cascades { since_ms },
         };
-        candidates.push(job.search(service, selection).await?);
+        candidates.push(Candidates {
+            service: service.to_owned(),
+            selection,
+            key: None,
+        });
     }
     job.pass(&candidates).await?;
     let (found, writes) = (job.report.borrow().count(|_| true), job.report.borrow().count(is_write));
     if found == 0 {
         let text = format!("the history has no changes by `{}` in that time", args.by);
         let note = notes.iter().map(|note| format!("; {note}"));
-        return Err(CtlError::new(exit::NOT_FOUND, text + &String::from_iter(note)));
+        return Err(CtlError::new(exit::NOT_FOUND, text + &String::from_iter(note)).next("isxctl user list"));
     }
     let (is_run, mut reverse) = (!env.global.dry_run, None);
     if is_run && writes > 0 {
         env.say((job.report.borrow().text(false) + &note_lines(&notes)).trim_end());
         env.consent(&format!("undo the changes by {} to {writes} entities", args.by))?;
+        let began_ms = text::now_ms();
         let result = Signals::catch()?.interrupt(job.pass(&candidates)).await;
-        // A duration would select other changes when the command is repeated.
-        let times = [("--since", Some(since_ms)), ("--until", until_ms)]
-            .map(|(flag, ms)| Some([flag.to_owned(), instant_text(ms?)]));
-        let times = Vec::from_iter(times.iter().flatten().flatten().map(String::as_str));
-        result.map_err(|error| error.next(env.again(&["--since=", "--until="], &times)))?;
-        reverse = env
-            .own_name()?
-            .zip(job.report.borrow().written)
-            .map(|(operator, (first, last))| {
-                let services = candidates.iter().filter(|_| !args.service.is_empty());
-                let services = String::from_iter(services.map(|of| format!(" --service {}", of.service)));
-                command!(
-                    "isxctl undo --by {} --since {} --until {}",
-                    operator,
-                    instant_text(first),
-                    instant_text(last)
-                ) + &services
-            });
+        let written = job.report.borrow().written;
+        reverse = env.own_name()?.zip(written).map(|(operator, (first, last))| {
+            let services = candidates.iter().filter(|_| !args.service.is_empty());
+            let services = String::from_iter(services.map(|of| format!(" --service {}", of.service)));
+            let (first, last) = (instant_text(first), instant_text(last));
+            command!("isxctl undo --by {} --since {} --until {}", operator, first, last) + &services
+        });
+        if written.is_some_and(|(first, last)| last - first > text::now_ms().saturating_sub(began_ms) + CLOCK_SKEW_MS) {
+            let note =
+                "the nodes' clocks differ, so the command that undoes this covers more than this run; check its plan";
+            notes.push(note.to_owned());
+        }
+        if let Err(error) = result {
+            if let Some(reverse) = &reverse {
+                let (done, notes) = (job.report.borrow().text(true), note_lines(&notes));
+                env.say(&format!("{done}{notes}to undo this part:  {}", env.here(reverse)));
+            }
+            // A duration would select other changes when the command is repeated.
+            let times = [("--since", Some(since_ms)), ("--until", until_ms)]
+                .map(|(flag, ms)| Some([flag.to_owned(), instant_text(ms?)]));
+            let times = Vec::from_iter(times.iter().flatten().flatten().map(String::as_str));
+            return Err(error.next(env.again(&["--since=", "--until="], &times)));
+        }
     }
     let report = job.report.borrow();
     let mut document = report.json("isx.undo/1", is_run, &notes);
@@ -146,7 +161,7 @@ pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
         .map(|reverse| format!("to undo this:  {reverse}\n"))
         .unwrap_or_default();
     env.print_either(&document, &(report.text(is_run) + &note_lines(&notes) + &reverse))?;
-    Ok(if is_run && report.count(Verdict::is_skip) > 0 {
+    Ok(if report.count(Verdict::is_skip) > 0 {
         exit::PARTLY
     } else {
         exit::OK
@@ -158,7 +173,7 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
     let at = args.at.unwrap_or(At::Version(args.to.unwrap_or_default()));
     let target = client.get_at(service, key, at).await?.version;
     let (job, selection) = (
-        Job::new(env, &client, args.force).await?,
+        Job::new(env, &client, Some(args.force)).await?,
         Selection::Versions(target, u64::MAX),
     );
     let finding = job.examine(service, key, &selection).await?;
@@ -169,7 +184,7 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
             format!("{service}/{key} is at version {current}, not {wanted}"),
         ));
     }
-    let (mut candidates, mut notes) = (Vec::new(), Vec::new());
+    let mut candidates = Vec::new();
     if let Some(finding) = &finding {
         if finding.verdict.is_skip() {
             let error = CtlError::new(
@@ -186,23 +201,18 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
         candidates.push(Candidates {
             service: service.to_owned(),
             selection: Selection::Versions(target, current),
-            keys: vec![key.to_owned()],
+            key: Some(key.to_owned()),
         });
         let children = job.schemas.get(service).into_iter().flat_map(|schema| &schema.children);
-        let descendants = job.with_descendants(
-            children
-                .map(|relation| relation.service.as_str())
-                .filter(|_| finding.cascades),
-        );
+        let descendants = job.with_descendants(children.map(|relation| relation.service.as_str()));
+        let descendants = descendants.into_iter().filter(|child| job.retaining.contains(*child));
         for child in parents_first(Vec::from_iter(descendants), |name| job.schemas.get(name)) {
-            let since_ms = finding.window.0;
-            match job.search(child, Selection::Cascades { since_ms }).await {
-                Ok(found) => candidates.push(found),
-                Err(error) if error.exit == exit::REFUSED => {
-                    notes.push(format!("the children in {child} stay as they are: {}", error.message))
-                }
-                Err(error) => return Err(error),
-            }
+            let since_ms = finding.window.first_ms;
+            candidates.push(Candidates {
+                service: child.to_owned(),
+                selection: Selection::Cascades { since_ms },
+                key: None,
+            });
         }
     }
     job.pass(&candidates).await?;
@@ -213,7 +223,7 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
     let is_run = !env.global.dry_run;
     if is_run && writes > 0 {
         if writes > 1 || deletes > 0 {
-            env.say((job.report.borrow().text(false) + &note_lines(&notes)).trim_end());
+            env.say(job.report.borrow().text(false).trim_end());
             env.consent(&format!(
                 "revert {service}/{key}, which writes {} and deletes {deletes}",
                 writes - deletes
@@ -239,10 +249,7 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
         ),
         _ => report.text(is_run),
     };
-    env.print_either(
-        &report.json("isx.revert/1", is_run, &notes),
-        &(text + &note_lines(&notes)),
-    )?;
-    let is_partial = report.count(Verdict::is_skip) > 0 || !notes.is_empty();
-    Ok(if is_run && is_partial { exit::PARTLY } else { exit::OK })
+    env.print_either(&report.json("isx.revert/1", is_run, &[]), &text)?;
+    let is_partial = report.count(Verdict::is_skip) > 0;
+    Ok(if is_partial { exit::PARTLY } else { exit::OK })
 }

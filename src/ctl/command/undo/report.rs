@@ -15,7 +15,7 @@ const WRITES_LISTED: usize = 1_000;
 /// How many writes and how many skips of each kind a text lists.
 const LINES: (usize, usize) = (3, 20);
 /// The name of each verdict, and what a plan and a run say about it.
-const VERDICTS: [(Verdict, &str, [&str; 2]); 9] = [
+const VERDICTS: [(Verdict, &str, [&str; 2]); 10] = [
     (Verdict::Revert, "revert", ["to revert", "reverted"]),
     (Verdict::Delete, "delete", ["to delete", "deleted"]),
     (Verdict::Create, "create", ["to create again", "created again"]),
@@ -23,7 +23,7 @@ const VERDICTS: [(Verdict, &str, [&str; 2]); 9] = [
     (
         Verdict::ChangedSince,
         "changedSince",
-        ["skipped: changed by others since"; 2],
+        ["skipped: changed again since"; 2],
     ),
     (
         Verdict::SideEffects,
@@ -33,6 +33,11 @@ const VERDICTS: [(Verdict, &str, [&str; 2]); 9] = [
     (Verdict::Expired, "expired", ["skipped: past their time to live"; 2]),
     (Verdict::Incomplete, "incomplete", ["skipped: history incomplete"; 2]),
     (Verdict::Refused, "refused", ["skipped: cannot be written"; 2]),
+    (
+        Verdict::Pending,
+        "pending",
+        ["unfinished: messages to children have not arrived; repeat the command later"; 2],
+    ),
 ];
 
 #[derive(Default)]
@@ -49,14 +54,21 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn add(&mut self, entity: &Position, finding: &Finding) {
+        if finding.verdict.is_skip() {
+            return self.skip(entity, finding.verdict, &finding.detail);
+        }
         let (count, listed) = self.verdicts.entry(finding.verdict).or_default();
         *count += 1;
-        if finding.verdict.is_skip() {
-            listed.push((name_of(entity), finding.detail.clone()));
-        } else if finding.verdict != Verdict::Same && listed.len() < WRITES_LISTED {
+        if finding.verdict != Verdict::Same && listed.len() < WRITES_LISTED {
             let detail = (finding.target.exists).then(|| format!("to version {}", finding.target.version));
             listed.push((name_of(entity), detail.unwrap_or_default()));
         }
+    }
+
+    pub(super) fn skip(&mut self, entity: &Position, verdict: Verdict, detail: &str) {
+        let (count, listed) = self.verdicts.entry(verdict).or_default();
+        *count += 1;
+        listed.push((name_of(entity), detail.to_owned()));
     }
 
     pub(super) fn wrote(&mut self, written: &Written) {
@@ -73,7 +85,8 @@ impl Report {
 
     /// Why this entity was skipped, if it was.
     pub(super) fn skip_of(&self, entity: &str) -> Option<(Verdict, &str)> {
-        let mut skips = self.verdicts.iter().filter(|(verdict, _)| verdict.is_skip());
+        let mut skips =
+            (self.verdicts.iter()).filter(|(verdict, _)| verdict.is_skip() && **verdict != Verdict::Pending);
         skips.find_map(|(&verdict, (_, listed))| {
             Some((verdict, listed.iter().find(|(name, _)| name == entity)?.1.as_str()))
         })
@@ -101,8 +114,12 @@ impl Report {
                 text += format!("{:11}{}   {}", "", visible::cell(entity), visible::cell(detail)).trim_end();
                 text += "\n";
             }
-            if verdict.is_skip() && listed.len() > shown {
-                text += &format!("{:11}and {} more; `-o json` lists all\n", "", listed.len() - shown);
+            if let more @ 1.. = count.saturating_sub(shown as u64)
+                && shown > 0
+                && !listed.is_empty()
+            {
+                let hint = if verdict.is_skip() { "; `-o json` lists all" } else { "" };
+                text += &format!("{:11}and {more} more{hint}\n", "");
             }
         }
         if self.messages > 0 {

@@ -1,7 +1,7 @@
 //! Reads one entity's timeline, newest first, and decides what undoing the selected changes means for it.
 use std::collections::BTreeMap;
 
-use isx_protocol::history::{EventOutcome, EventSource, Revision, TimelineEntry};
+use isx_protocol::history::{EventOutcome, EventSource, Revision, SentMessage, TimelineEntry};
 use isx_protocol::key::Position;
 
 use crate::render::timeline::cause;
@@ -17,8 +17,38 @@ pub(super) enum Selection {
     Cascades { since_ms: u64 },
 }
 
-/// The entities whose changes are being undone, each with the first and last time at which a message of theirs belongs to those.
-pub(super) type Parents = BTreeMap<Position, (u64, u64)>;
+impl Selection {
+    /// Whether all selected changes are newer than this version.
+    pub(super) fn follows(&self, version: u64, time_ms: u64) -> bool {
+        match *self {
+            Self::User { since_ms, .. } | Self::Cascades { since_ms } => time_ms < since_ms,
+            Self::Versions(after, _) => version <= after,
+        }
+    }
+}
+
+/// The entities whose changes are being undone.
+pub(super) type Parents = BTreeMap<Position, Window>;
+
+/// When a parent has sent the messages whose effects are undone with it. Unit: ms since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Window {
+    pub(super) first_ms: u64,
+    pub(super) last_ms: u64,
+    /// The same for the schema's actions, which the write of an earlier undo has triggered too.
+    pub(super) last_action_ms: u64,
+}
+
+impl Window {
+    fn covers(self, action: &str, sent_ms: u64) -> bool {
+        let is_action = !["put", "delete", "detach"].contains(&action);
+        (self.first_ms..=if is_action { self.last_action_ms } else { self.last_ms }).contains(&sent_ms)
+    }
+}
+
+/// Messages that keep relations up to date or answer another one. They carry out no change.
+const BOOKKEEPING: [&str; 4] = ["attach", "leave", "refused", "reply"];
+pub(super) const ERASED: &str = "its older history was erased or trimmed";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
@@ -32,6 +62,8 @@ pub(super) enum Verdict {
     Expired,
     Incomplete,
     Refused,
+    /// Its messages have not arrived, so its children may still change.
+    Pending,
 }
 
 impl Verdict {
@@ -43,8 +75,9 @@ impl Verdict {
 /// What has happened to the entity from some entry up to now.
 #[derive(Debug, Clone, Default)]
 struct Later {
-    /// The oldest version that is not selected.
+    /// The oldest version that is not selected, and the number of such versions.
     foreign: Option<String>,
+    foreign_count: usize,
     /// A handler or a reservation has relied on the entity without changing it.
     used: Option<String>,
     /// Why a selected change cannot be undone.
@@ -55,8 +88,23 @@ struct Later {
     delete: Option<u64>,
     /// Until when messages belong to the selected changes, if another change has followed them.
     last_ms: Option<u64>,
-    /// A selected change may have put, deleted or detached children.
-    cascades: bool,
+    /// One message of the selected changes for each action and receiving service, as far as the timeline lists them.
+    sent: Vec<SentMessage>,
+}
+
+impl Later {
+    fn add_effects(&mut self, entry: &TimelineEntry) {
+        if entry.after.as_ref().is_some_and(|after| !after.exists) {
+            self.delete = Some(entry.id.version);
+        }
+        for sent in (entry.event.sent.iter()).filter(|sent| !BOOKKEEPING.contains(&sent.action.as_str())) {
+            let is_alike =
+                |known: &SentMessage| (known.to.parts().0, &known.action) == (sent.to.parts().0, &sent.action);
+            if !self.sent.iter().any(is_alike) {
+                self.sent.push(sent.clone());
+            }
+        }
+    }
 }
 
 /// What to do with one entity.
@@ -68,9 +116,11 @@ pub(super) struct Finding {
     pub(super) target: Revision,
     /// A selected delete, which has removed pool sums and timers.
     pub(super) delete: Option<u64>,
-    /// See [`Parents`].
-    pub(super) window: (u64, u64),
-    pub(super) cascades: bool,
+    pub(super) window: Window,
+    /// See [`Later::sent`].
+    pub(super) sent: Vec<SentMessage>,
+    /// Whether those changes, or the write that undoes them, may have messages under way.
+    pub(super) has_sent: bool,
 }
 
 pub(super) struct Examination<'a> {
@@ -100,14 +150,6 @@ impl<'a> Examination<'a> {
         }
     }
 
-    /// Whether this version is older than all selected changes.
-    fn precedes(&self, version: u64, time_ms: u64) -> bool {
-        match *self.selection {
-            Selection::User { since_ms, .. } | Selection::Cascades { since_ms } => time_ms < since_ms,
-            Selection::Versions(after, _) => version <= after,
-        }
-    }
-
     /// Takes the next older entry. Returns whether still older ones matter.
     pub(super) fn add(&mut self, entry: TimelineEntry, parents: &Parents) -> bool {
         let event = &entry.event;
@@ -120,7 +162,10 @@ impl<'a> Examination<'a> {
         };
         // A child's clock may be behind its parent's, so a message also counts by the time when it was sent.
         let sent_ms = event.queued_ms.filter(|_| event.cascaded_from().is_some());
-        if self.precedes(entry.id.version, entry.time_ms.max(sent_ms.unwrap_or(0))) {
+        if self
+            .selection
+            .follows(entry.id.version, entry.time_ms.max(sent_ms.unwrap_or(0)))
+        {
             return false;
         }
         if std::mem::replace(&mut self.expected, before.version) != entry.id.version {
@@ -128,21 +173,22 @@ impl<'a> Examination<'a> {
         }
         self.current
             .get_or_insert_with(|| entry.after.clone().unwrap_or_default());
-        let follows_parent = matches!(&event.source, EventSource::Message { from, .. }
-            if parents.get(from).zip(event.queued_ms).is_some_and(|(&(first, last), sent)| (first..=last).contains(&sent)))
-            && !event.is_handler;
-        let is_selected = follows_parent && event.cascaded_from().is_some()
+        let window = event.cascaded_from().and_then(|parent| parents.get(parent));
+        let is_selected = (window.zip(sent_ms)).is_some_and(|(window, sent_ms)| window.covers(&event.action, sent_ms))
             || match self.selection {
                 Selection::User { name, until_ms, .. } => event.user() == Some(name) && entry.time_ms <= *until_ms,
                 Selection::Versions(_, last) => entry.id.version <= *last,
                 Selection::Cascades { .. } => false,
             };
-        let has_older = before.version > 0 && !self.precedes(before.version, before.updated_ms);
+        let has_older = before.version > 0 && !self.selection.follows(before.version, before.updated_ms);
         if is_selected {
             self.select(&entry, before);
-        } else if !follows_parent {
-            // An action of the schema is no obstacle, because the parent's undo triggers actions too.
+        } else if event.source == EventSource::Expiry {
+            // The time to live is that of a selected version, of the target, or of a version that is an obstacle itself.
+            self.later.add_effects(&entry);
+        } else {
             self.later.foreign = Some(format!("version {}: {}", entry.id.version, cause(event)));
+            self.later.foreign_count += 1;
             if !self.has_selected {
                 self.later.last_ms = Some(entry.time_ms.saturating_sub(1));
             }
@@ -158,22 +204,25 @@ impl<'a> Examination<'a> {
             (effects.messages, "sent messages"),
             (effects.reservations, "reserved, or settled a reservation"),
         ];
-        let local = [(effects.timers, "changed timers"), (effects.pools, "reset a pool")];
+        let local = [
+            (!event.timers.is_empty(), "changed timers"),
+            (effects.pools, "reset a pool"),
+        ];
         let first_of = |reasons: &[(bool, &str)]| {
             let found = reasons.iter().find(|(applies, _)| *applies && !self.is_forced);
             found.map(|(_, why)| format!("version {version} {why}"))
         };
         later.irreversible = first_of(&irreversible).or(later.irreversible.take());
         later.local = first_of(&local).or(later.local.take());
-        if entry.after.as_ref().is_some_and(|after| !after.exists) {
-            later.delete = Some(version);
-        }
-        let is_cascade = |action: &str| ["put", "delete", "detach"].contains(&action);
-        later.cascades |=
-            event.sent_total as usize > event.sent.len() || event.sent.iter().any(|sent| is_cascade(&sent.action));
+        later.add_effects(entry);
         later.last_ms = later.last_ms.map(|last_ms| last_ms.max(entry.time_ms));
         self.has_selected = true;
         self.first = Some((entry.time_ms, before, later.clone()));
+    }
+
+    /// Whether some entry has made a version in the selected time or later.
+    pub(super) fn has_versions(&self) -> bool {
+        self.current.is_some()
     }
 
     /// `is_complete` is false if the timeline has ended while older entries still mattered. `None` if nothing was selected.
@@ -184,10 +233,7 @@ impl<'a> Examination<'a> {
         // A delete clears pools and timers, so others must not have relied on them since.
         let is_cleared = !target.exists || later.delete.is_some();
         let obstacles = [
-            (
-                Verdict::Incomplete,
-                (!is_complete).then(|| "its older history was erased or trimmed".to_owned()),
-            ),
+            (Verdict::Incomplete, (!is_complete).then(|| ERASED.to_owned())),
             (Verdict::SideEffects, later.irreversible),
             (Verdict::SideEffects, later.local.filter(|_| target.exists && !is_same)),
             (Verdict::Same, is_same.then(String::new)),
@@ -209,14 +255,26 @@ impl<'a> Examination<'a> {
         };
         let obstacle = obstacles.into_iter().find_map(|(verdict, why)| Some((verdict, why?)));
         let (verdict, detail) = obstacle.unwrap_or((write, String::new()));
+        let last_ms = later.last_ms.unwrap_or(u64::MAX);
+        let was_undone = verdict == Verdict::Same && later.foreign_count == 1;
+        let window = Window {
+            first_ms,
+            last_ms,
+            last_action_ms: if was_undone {
+                last_ms.max(current.updated_ms)
+            } else {
+                last_ms
+            },
+        };
         Some(Finding {
             verdict,
             detail,
             current,
             target,
             delete: later.delete,
-            cascades: later.cascades,
-            window: (first_ms, later.last_ms.unwrap_or(u64::MAX)),
+            has_sent: was_undone || !later.sent.is_empty(),
+            sent: later.sent,
+            window,
         })
     }
 }

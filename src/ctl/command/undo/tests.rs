@@ -1,8 +1,8 @@
-use isx_protocol::history::{EntryId, Event, EventSource, Revision, TimelineEntry};
+use isx_protocol::history::{EntryId, Event, EventSource, Revision, TimelineEntry, TimerChange};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 
-use super::select::{Examination, Parents, Selection, Verdict};
+use super::select::{Examination, Parents, Selection, Verdict, Window};
 
 /// Judges a timeline in which version 1 is from before the selected time. Each step is `WHO ACTION DOCUMENT`, where a document of
 /// `-` is a delete and one of `=` makes no version. The result is the verdict and the version to go back to.
@@ -36,7 +36,13 @@ fn judge_from(first: Option<&str>, steps: &[&str], retained: usize) -> Option<(V
             },
         };
         (event.action, event.is_handler, event.queued_ms) = (action.to_owned(), action == "call", Some(time_ms));
-        (event.side_effects.messages, event.side_effects.timers) = (action == "send", action == "schedule");
+        event.side_effects.messages = action == "send";
+        event
+            .timers
+            .extend((action == "schedule").then(|| TimerChange::new("t", None)));
+        if action == "expire" {
+            event.source = EventSource::Expiry;
+        }
         if document != "=" {
             let made = revision(current.version + 1, time_ms, Some(document).filter(|&text| text != "-"));
             (entry.before, entry.after) = (Some(std::mem::replace(&mut current, made.clone())), Some(made));
@@ -49,7 +55,12 @@ fn judge_from(first: Option<&str>, steps: &[&str], retained: usize) -> Option<(V
         since_ms: 100,
         until_ms: 102,
     };
-    let parents = Parents::from([(Position::new("parent", "mine"), (100, 101))]);
+    let window = Window {
+        first_ms: 100,
+        last_ms: 101,
+        last_action_ms: 102,
+    };
+    let parents = Parents::from([(Position::new("parent", "mine"), window)]);
     let mut examination = Examination::new(&selection, current.version, false);
     let is_complete = !entries
         .into_iter()
@@ -66,6 +77,7 @@ fn an_entity_goes_back_to_before_the_first_selected_change() {
     assert_eq!(judge(&["me put a", "me put b"]), Some((Verdict::Revert, 1)));
     assert_eq!(judge(&["other put a", "me put b"]), Some((Verdict::Revert, 2)));
     assert_eq!(judge(&["me delete -"]), Some((Verdict::Create, 1)));
+    assert_eq!(judge(&["me put a", "- expire -"]), Some((Verdict::Create, 1)));
     assert_eq!(judge_from(None, &["me put a"], 9), Some((Verdict::Delete, 0)));
     assert_eq!(
         judge_from(None, &["me put a", "me delete -"], 9),
@@ -118,11 +130,9 @@ fn a_change_with_effects_is_skipped() {
 fn children_follow_their_parent() {
     assert_eq!(judge(&["parent/mine delete -"]), Some((Verdict::Create, 1)));
     assert_eq!(judge(&["me put a", "parent/mine pause b"]), Some((Verdict::Revert, 1)));
-    assert_eq!(
-        judge(&["parent/mine pause a"]),
-        None,
-        "the parent's undo triggers its actions"
-    );
+    assert_eq!(judge(&["parent/mine pause a"]), Some((Verdict::Revert, 1)));
+    let resumed = ["other put a", "parent/mine pause b", "parent/mine resume c"];
+    assert_eq!(judge(&resumed), Some((Verdict::Revert, 2)));
     assert_eq!(judge(&["parent/other delete -"]), None);
 }
 

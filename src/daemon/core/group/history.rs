@@ -22,7 +22,10 @@ fn missing_setting(quotas: &Quotas, replica: &Replica) -> Option<HistoryCommand>
         None => replica.keeps_history().then_some((quotas.version, 0))?,
     };
     let applied = replica.retained().map_or(0, |history| history.setting);
-    (setting > applied && replica.shard.sealed.is_none()).then_some(HistoryCommand::Set { setting, keep_ms })
+    // Turning history off discards it, even if it is turned on again before the rows are gone.
+    let is_discarding = !replica.keeps_history() && replica.history_bytes() > 0;
+    (setting > applied && !is_discarding && replica.shard.sealed.is_none())
+        .then_some(HistoryCommand::Set { setting, keep_ms })
 }
 
 impl ShardGroup {

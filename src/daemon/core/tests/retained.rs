@@ -331,7 +331,9 @@ fn a_deleted_entity_is_reclaimed_only_after_its_history() {
     assert_eq!(app.n_at("a", At::Version(1)), Ok(Some(0)));
     app.wait(2 * 86_400);
     app.wait(10);
-    assert_eq!(app.n_at("a", At::Version(1)), Err(Code::NotFound));
+    let head = isx_protocol::key::row_key(&Position::new("campaign", "a"), isx_protocol::key::RowKind::Head, &[]);
+    assert!(!app.cluster.nodes[&NodeId(1)].1.0.contains_key(&head));
+    assert_eq!(app.n_at("a", At::Version(1)), Err(Code::NotRetained));
     let again = app.set("a", 7);
     assert_eq!(app.n_at("a", At::Time(again.updated_ms - 1)), Ok(None));
     assert_eq!(app.n_at("a", At::Version(1)), Err(Code::NotRetained));

@@ -27,6 +27,7 @@ pub(super) fn all() -> Value {
         "timer": {"anyOf": [object(&json!({"name": text, "due": time}), &[]), {"type": "null"}]},
         "queuedAt": maybe, "failures": integer, "lastError": maybe, "traceId": maybe,
         "sentTotal": integer, "sent": array(object(&sent, &["data", "dataExcerpt"])),
+        "timers": array(object(&json!({"name": text, "schedule": maybe}), &[])), "expires": maybe,
         "data": any, "dataExcerpt": excerpt, "reply": any, "replyExcerpt": excerpt,
         "old": any_object(), "document": any_object(),
         "changes": array(object(&json!({"path": text, "old": any, "new": any}), &["old", "new"])),

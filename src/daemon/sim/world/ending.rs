@@ -233,11 +233,23 @@ impl World {
         let reader = self.reader();
         let watchers = reader + 1..self.visitors.start;
         watchers.clone().for_each(|client| self.tell(client, Mode::WatchOut));
-        self.run_until(Property::Back, BACK, |world| {
-            let mut watchers = watchers.clone();
-            let busy = watchers.find(|&client| !world.clients[client].is_quiet())?;
-            Some(format!("client {} does not come to the end of the changes", busy + 1))
-        })?;
+        let busy = |world: &Self| watchers.clone().find(|&client| !world.clients[client].is_quiet());
+        // A stream of versions can have thousands left, and with tiny bounds gets one per answer. So its time starts anew after each
+        // hundred that are new to it.
+        let versions = |world: &Self| match world.retaining {
+            Some(_) => world.watchers().map(|watcher| watcher.changes).sum(),
+            None => 0,
+        };
+        loop {
+            let enough: u64 = versions(self) + 100;
+            self.run_until(Property::Back, BACK, |world| {
+                let busy = busy(world).filter(|_| versions(world) < enough)?;
+                Some(format!("client {} does not come to the end of the changes", busy + 1))
+            })?;
+            if busy(self).is_none() {
+                break;
+            }
+        }
         let mut all: Vec<(String, String)> = self.records().map(|record| record.entity.clone()).collect();
         all.sort_unstable();
         all.dedup();

@@ -7,7 +7,7 @@ use crate::entity::write::context::Delta;
 use crate::history::{self, HistoryCommand, events, recorder};
 use crate::rows::StateError;
 use crate::shape::refusals;
-use isx_protocol::history::wire::HistoryResponse;
+use isx_protocol::history::wire::{ERASE_ACTION, HistoryResponse};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::request::Response;
@@ -63,7 +63,7 @@ impl Applier<'_, '_, '_> {
             let subject = Subject::load_to_read(entity.clone(), self.shard.floors(), self.rows)?;
             let mut delta = Delta::default();
             delta.history.user = Some(user.to_owned());
-            let event = events::event(delta.history.request(id), "erase history", None);
+            let event = events::event(delta.history.request(id), ERASE_ACTION, None);
             recorder::record(&subject, event, context, self.rows, &mut delta);
             self.record(delta);
         }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use crate::entity::messages::message::Letter;
 use isx_protocol::activity::{ActivityAction, Body, REASON_BYTES_MAX};
 use isx_protocol::commit::{Commit, Part};
-use isx_protocol::history::{Event, EventOutcome, EventSource, Excerpt, SideEffects};
+use isx_protocol::history::{Event, EventOutcome, EventSource, Excerpt, SENT_MAX, TimerChange};
 use isx_protocol::inbox::{InboxMessage, Origin};
 use isx_protocol::request::Change;
 use isx_protocol::reservation::Settlement;
@@ -26,38 +26,36 @@ pub(crate) fn refusal(reason: &str) -> EventOutcome {
 
 /// `None` for a write that is no part of its entity's story, or that its inbox records.
 pub(crate) fn of_write(change: &Change, source: EventSource) -> Option<Event> {
-    let mut effects = SideEffects::default();
     let (action, data) = match change {
         Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } => ("put", None),
         Change::Post(_) => ("post", None),
         Change::Patch(patch) => ("patch", Some(Excerpt::of(patch))),
         Change::Delete => ("delete", None),
-        Change::Send { .. } => {
-            effects.messages = true;
-            ("send", None)
-        }
-        Change::Tentative(step) => {
-            effects.reservations = true;
-            match step {
-                Tentative::Reserve { .. } => ("reserve", None),
-                Tentative::Confirm { .. } => ("confirm", None),
-                Tentative::Cancel { .. } => ("cancel", None),
-            }
-        }
-        Change::Commit(commit) => {
-            effects = side_effects(commit);
-            (if commit.deletes() { "delete" } else { "commit" }, None)
-        }
+        Change::Send { .. } => ("send", None),
+        Change::Tentative(Tentative::Reserve { .. }) => ("reserve", None),
+        Change::Tentative(Tentative::Confirm { .. }) => ("confirm", None),
+        Change::Tentative(Tentative::Cancel { .. }) => ("cancel", None),
+        Change::Commit(commit) => (if commit.deletes() { "delete" } else { "commit" }, None),
         Change::Activity {
             with, action, because, ..
         } => {
-            let data = json!({"with": with.to_string(), "because": because});
+            let mut data = json!({"with": with.to_string(), "because": because});
+            if let ActivityAction::Drop { session, number } | ActivityAction::SendAgain { session, number } = action {
+                data["message"] = format!("{session}.{number}").into();
+            } else if let ActivityAction::Cancel { number } = action {
+                data["number"] = (*number).into();
+            }
             (activity_name(*action), excerpt(&data))
         }
         Change::Reindex { .. } | Change::Inbox(_) => return None,
     };
     let mut event = event(source, action, data);
-    event.side_effects = effects;
+    match change {
+        Change::Send { .. } => event.side_effects.messages = true,
+        Change::Tentative(_) => event.side_effects.reservations = true,
+        Change::Commit(commit) => add_side_effects(&mut event, commit),
+        _ => {}
+    }
     Some(event)
 }
 
@@ -72,8 +70,8 @@ fn activity_name(action: ActivityAction) -> &'static str {
     }
 }
 
-pub(crate) fn side_effects(commit: &Commit) -> SideEffects {
-    let mut effects = SideEffects::default();
+pub(crate) fn add_side_effects(event: &mut Event, commit: &Commit) {
+    let (effects, timers) = (&mut event.side_effects, &mut event.timers);
     for part in commit.parts() {
         match part {
             Part::Send { .. } => effects.messages = true,
@@ -82,12 +80,17 @@ pub(crate) fn side_effects(commit: &Commit) -> SideEffects {
             | Part::Cancel { .. }
             | Part::Refund { .. }
             | Part::Forget { .. } => effects.reservations = true,
-            Part::SetTimer(_) | Part::CancelTimer(_) | Part::RestoreTimer { .. } => effects.timers = true,
+            // It only keeps a timer of the schema from firing again.
+            Part::RestoreTimer { has_fired: true, .. } => {}
+            Part::SetTimer(timer) | Part::RestoreTimer { timer, .. } => {
+                timers.push(TimerChange::new(&timer.name, Some(timer.schedule.clone())));
+            }
+            Part::CancelTimer(name) => timers.push(TimerChange::new(name, None)),
             Part::Reset { .. } => effects.pools = true,
             _ => {}
         }
     }
-    effects
+    timers.truncate(SENT_MAX);
 }
 
 /// A call's source lacks its user; see [`super::recorder::source_of`].

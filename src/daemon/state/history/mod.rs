@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use crate::knobs;
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
-use isx_protocol::generation;
 use isx_protocol::history::wire::ShardHistory;
 use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::key::Position;
@@ -79,7 +78,7 @@ impl ShardState {
     }
 
     pub(crate) fn set_history(&mut self, setting: u64, keep_ms: u64, wall_ms: u64) {
-        let (was_on, is_unwritten) = (self.keeps_history(), self.history == generation::origin(self.history));
+        let (was_on, is_unwritten) = (self.keeps_history(), self.history == 0);
         if self.level() < level::HISTORY || self.retained().is_some_and(|history| history.setting >= setting) {
             return;
         }

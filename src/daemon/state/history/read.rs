@@ -9,6 +9,7 @@ use crate::budget::Budgeted;
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::generation;
 use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch, SearchPage};
 use isx_protocol::history::{At, EntryId, Event, Revision, Timeline, TimelineEntry};
 use isx_protocol::key::Position;
@@ -77,6 +78,7 @@ impl Reader<'_> {
             (At::Version(version), _) if (1..=current).contains(&version) => {
                 Some(chain.at_least(version)?.revision).filter(|found| found.version == version)
             }
+            (At::Version(version), _) if self.may_have_lost(version, current) => None,
             _ => {
                 let text = match current {
                     0 => format!("there is no {entity}, and no history of it"),
@@ -91,9 +93,32 @@ impl Reader<'_> {
         })
     }
 
+    /// No earlier time is answered. After a restore, a recovery or a drop, a head does not show what came between it and that event.
+    fn earliest_ms(&self) -> u64 {
+        match self.is_successor() {
+            true => self.shard.history_reach_ms(self.wall_ms),
+            false => (self.wall_ms).saturating_sub(self.shard.retained().map_or(0, |history| history.keep_ms)),
+        }
+    }
+
+    /// Whether a version above the `current` one can have belonged to a reclaimed entity, or to the shard's predecessor.
+    fn may_have_lost(&self, version: u64, current: u64) -> bool {
+        let epoch = self.shard.shard.epoch;
+        let first_own = generation::session_base(generation::first_place(epoch));
+        version > 0
+            && (current == 0 && version <= self.shard.floors().version
+                || version < first_own
+                || generation::recovery_of(epoch) > 0 && version < generation::after_recovery(0, epoch))
+    }
+
+    fn is_successor(&self) -> bool {
+        let epoch = self.shard.shard.epoch;
+        generation::first_place(epoch) > 0 || generation::recovery_of(epoch) > 0
+    }
+
     fn revision_at(&self, chain: &Chain<'_>, time_ms: u64) -> Result<Option<Revision>, StateError> {
         let history = self.shard.retained().copied().unwrap_or_default();
-        if time_ms < self.wall_ms.saturating_sub(history.keep_ms) {
+        if time_ms < self.earliest_ms() {
             return Ok(None);
         }
         let found = match chain.head.updated_ms <= time_ms {
@@ -108,12 +133,12 @@ impl Reader<'_> {
 
     fn not_retained(&self, entity: &Position, chain: &Chain<'_>, at: At) -> Result<WireError, StateError> {
         let oldest = chain.at_least(0)?.revision;
-        let keep_ms = self.shard.retained().map_or(0, |history| history.keep_ms);
-        let since_ms = oldest.updated_ms.max(self.wall_ms.saturating_sub(keep_ms));
         let reach = match (at, oldest.version) {
-            (At::Version(_), version) => format!("version {version}, of {}", instant_text(oldest.updated_ms)),
-            (_, 0) => instant_text(self.shard.history_reach_ms(self.wall_ms)),
-            _ => instant_text(since_ms),
+            (At::Version(wanted), version) if wanted < version => {
+                format!("version {version}, of {}", instant_text(oldest.updated_ms))
+            }
+            (At::Version(_), _) | (_, 0) => instant_text(self.shard.history_reach_ms(self.wall_ms)),
+            _ => instant_text(oldest.updated_ms.max(self.earliest_ms())),
         };
         let text = format!("{entity} {at} is not retained: its history reaches back to {reach}");
         Ok(WireError::new(Code::NotRetained, text))
@@ -174,7 +199,8 @@ impl Reader<'_> {
             reaches_ms: self.shard.history_reach_ms(self.wall_ms),
         };
         let (start, end) = (row::start(&search.from), row::start((&search.to).min(&range.end)));
-        let mut result = Ok(());
+        // `versioned` is the entity of the last row that made a version.
+        let (mut result, mut versioned) = (Ok(()), None);
         let mut visit = |key: &Bytes, value: Option<&Bytes>| {
             let Some((entity, id)) = row::split(key) else {
                 return Ok(ControlFlow::Continue(()));
@@ -185,14 +211,23 @@ impl Reader<'_> {
             }
             let name = entity.parts().1.unwrap_or_default();
             let is_new = page.keys.last().is_none_or(|last| last != name);
-            if let Some(value) = value.filter(|_| is_new && id.is_some_and(|id| id.place == 0))
-                && row::decode_start::<Times>(key, value)?.wall_ms + SKEW_MS >= search.since_ms
-            {
+            let Some((id, value)) = id.zip(value).filter(|_| is_new) else {
+                return Ok(ControlFlow::Continue(()));
+            };
+            let is_oldest = id.place == 0 && versioned.replace(entity.clone()).as_ref() != Some(&entity);
+            if row::decode_start::<Times>(key, value)?.wall_ms + SKEW_MS >= search.since_ms {
                 let (times, event): (Times, Event) = row::decode_start(key, value)?;
+                let is_cut = match is_oldest {
+                    true => row::decode::<EntryRow>(key, value)?
+                        .replaced
+                        .is_some_and(|old| old.revision.version > 0 && old.revision.updated_ms >= search.since_ms),
+                    false => event.is_erasure() && times.wall_ms >= search.since_ms,
+                };
                 let is_users = search.user.is_some() && event.user() == search.user.as_deref();
                 let is_cascade = search.cascades && event.cascaded_from().is_some();
                 let sent_ms = event.queued_ms.filter(|_| is_cascade).unwrap_or(0);
-                if (is_users || is_cascade) && times.wall_ms.max(sent_ms) >= search.since_ms {
+                if is_cut || id.place == 0 && (is_users || is_cascade) && times.wall_ms.max(sent_ms) >= search.since_ms
+                {
                     page.keys.push(name.to_owned());
                 }
             }

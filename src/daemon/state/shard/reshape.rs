@@ -100,8 +100,8 @@ impl ShardState {
         let half = (self.entities / 2, self.bytes / 2);
         self.entities -= half.0;
         self.bytes -= half.1;
-        self.clients.extension.residue = self.residue().map(|count| count / 2);
         self.edit_history(|history| history.bytes = history.bytes.div_ceil(2));
+        self.clients.extension.residue = self.residue().map(|count| count / 2);
         self.start_recount();
         half
     }

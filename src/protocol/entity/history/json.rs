@@ -101,6 +101,8 @@ pub fn entry(entry: &TimelineEntry, with_documents: bool, with_diff: bool) -> St
         "user": event.user(), "request": null, "from": null, "message": null, "timer": null,
         "queuedAt": event.queued_ms.map(instant_text), "failures": event.failures, "lastError": event.last_error,
         "traceId": event.trace.map(|trace| format!("{trace:032x}")), "sentTotal": event.sent_total,
+        "timers": Vec::from_iter(event.timers.iter().map(|timer| json!({"name": timer.name, "schedule": timer.schedule_text()}))),
+        "expires": entry.after.as_ref().and_then(|after| after.expires_ms).map(instant_text),
     });
     match &event.source {
         EventSource::Request { id, .. } => members["request"] = id.to_string().into(),

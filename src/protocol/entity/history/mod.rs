@@ -17,7 +17,8 @@ pub use self::diff::{FieldChange, diff};
 use crate::change::Change;
 use crate::id::RequestId;
 use crate::key::Position;
-use crate::units::{SPAN_FORM, instant_text, millis, parse_instant, parse_span};
+use crate::timer::Schedule;
+use crate::units::{SPAN_FORM, instant_text, millis, parse_instant, parse_span, span_text};
 
 /// How much of a message's data, or of a reply, an event keeps. Unit: bytes.
 pub const EXCERPT_BYTES_MAX: usize = 1_024;
@@ -217,7 +218,34 @@ impl SentMessage {
     }
 }
 
-/// What a write or a handler asked for besides a new document. Writing an earlier document back does not reverse it.
+/// A timer that an event set or cancelled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TimerChange {
+    /// The timer's name.
+    pub name: String,
+    /// `None` if it was cancelled.
+    pub schedule: Option<Schedule>,
+}
+
+impl TimerChange {
+    #[doc(hidden)]
+    pub fn new(name: &str, schedule: Option<Schedule>) -> Self {
+        let name = name.to_owned();
+        Self { name, schedule }
+    }
+
+    /// When the timer fires, such as `after 5m`. `None` if it was cancelled.
+    pub fn schedule_text(&self) -> Option<String> {
+        Some(match self.schedule.as_ref()? {
+            Schedule::After(delay_ms) => format!("after {}", span_text(*delay_ms)),
+            Schedule::At(time_ms) => format!("at {}", instant_text(*time_ms)),
+            Schedule::Cron { expression, zone, .. } => format!("at {expression} in {zone}"),
+        })
+    }
+}
+
+/// What a write or a handler asked for besides a new document and timers. Writing an earlier document back does not reverse it.
 ///
 /// Messages that the schema derives from a change do not count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -227,8 +255,6 @@ pub struct SideEffects {
     pub messages: bool,
     /// It made, confirmed, cancelled or refunded a reservation.
     pub reservations: bool,
-    /// It set or cancelled a timer.
-    pub timers: bool,
     /// It set the confirmed amount of a pool.
     pub pools: bool,
 }
@@ -259,7 +285,9 @@ pub struct Event {
     pub sent: Vec<SentMessage>,
     /// How many it sent.
     pub sent_total: u32,
-    /// What it asked for besides a document.
+    /// The first [`SENT_MAX`] timers that it set or cancelled. Those that the schema declares are left out.
+    pub timers: Vec<TimerChange>,
+    /// What else it asked for.
     pub side_effects: SideEffects,
     /// The id of its W3C trace.
     pub trace: Option<u128>,
@@ -274,13 +302,17 @@ impl Event {
         }
     }
 
-    /// The sender, if it is a message that replaces, deletes or detaches its receiver, as a parent does with its children.
+    /// The sender, if it is a message that took effect without a handler, as those from a parent to its children do.
     pub fn cascaded_from(&self) -> Option<&Position> {
-        let is_cascade = !self.is_handler && matches!(self.action.as_str(), "put" | "delete" | "detach");
         match &self.source {
-            EventSource::Message { from, .. } if is_cascade => Some(from),
+            EventSource::Message { from, .. } if !self.is_handler => Some(from),
             _ => None,
         }
+    }
+
+    /// Whether it has erased the entity's earlier history.
+    pub fn is_erasure(&self) -> bool {
+        self.action == wire::ERASE_ACTION && matches!(self.source, EventSource::Request { .. })
     }
 }
 

@@ -10,6 +10,8 @@ use crate::request::{Request, Response};
 
 /// The first byte of history rows. No service name begins with it.
 pub const KEY_SPACE: u8 = 5;
+/// The action of the event that an erasure leaves. No handler can have this name.
+pub const ERASE_ACTION: &str = "erase history";
 
 /// A read of one entity's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +28,7 @@ pub enum HistoryQuery {
     },
 }
 
-/// Finds the entities of one shard that have matching versions.
+/// Finds the entities of one shard that have matching versions, or whose versions since that time may be erased or trimmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistorySearch {
     pub from: Position,
@@ -37,7 +39,7 @@ pub struct HistorySearch {
     pub since_ms: u64,
     /// Matches this user's requests.
     pub user: Option<String>,
-    /// Matches the versions that a parent's put or delete made.
+    /// Matches the versions that a message made without a handler.
     pub cascades: bool,
 }
 

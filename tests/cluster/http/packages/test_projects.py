@@ -24,12 +24,29 @@ def test_the_bank_and_python_types(local):
 
 
 def test_the_order_workflow_and_handler_types(local):
+    local.sh("""for service in shop-order payment; do
+        isxctl service show $service || isxctl service create $service
+        isxctl service set $service --keep-history 1h; done""")
     lines = local.sh('ISX_PACKAGE=$(ls "$DIST"/isx*.whl) orders/run').splitlines()
     outcomes = ["confirmed"] * 7 + [
         f"compensated {why}" for why in ("card declined", "reservation declined", "timed out")
     ]
     assert [" ".join(line.split()[1:]) for line in lines[:13]] == outcomes + ["14 sold, 0 reserved"] * 3
     assert lines[13:] == ["charges: 7 captured, 3 voided"]
+    declined = [
+        'handler place called by operator .* data +{"amount":1001,',
+        "sent +reserve to warehouse/",
+        "timer +timeout set after 5m",
+        "handler decided from warehouse/",
+        "sent +authorize to payment/.* refused there: card declined",
+        'handler declined from payment/.* status "authorizing" -> "compensating"',
+        "sent +void to payment/.* sent +cancel to warehouse/.* timer +timeout cancelled",
+        'handler voided from payment/.* status "compensating" -> "compensated"',
+    ]
+    timed_out = ["timer +timeout set after 0", "handler timeout by timer timeout", '"timed out"', '-> "compensated"']
+    for line, story in [(lines[7], declined), (lines[9], timed_out)]:
+        timeline = local.sh(f"isxctl entity shop-order history {line.split()[0]} --diff")
+        assert re.search(".*".join(story), timeline, re.DOTALL), timeline
     local.sh('cd orders; cp "$HERE/typed_handlers.py" .; mypy --strict *.py')
 
 

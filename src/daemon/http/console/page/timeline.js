@@ -78,6 +78,10 @@ function event(self, { entry, raw }, parameters) {
       more(changes.length - CHANGES_SHOWN),
     ],
     Sent: sentTotal > 0 && [entry.sent.map((one, at) => sentLine(self, one, sent[at])), more(sentTotal - sent.length)],
+    Timers:
+      entry.timers.length > 0 &&
+      entry.timers.map(({ name, schedule }) => element("div", `${name} ${schedule ? `set ${schedule}` : "cancelled"}`)),
+    Expires: entry.expires,
     Reply: payload(raw, "reply"),
     Trace: entry.traceId && element("code.dim", entry.traceId),
   };

@@ -139,6 +139,8 @@ interface Entry {
   traceId: string | null;
   sent: { to: string; message: string; action: string }[];
   sentTotal: number;
+  timers: { name: string; schedule: string | null }[];
+  expires: string | null;
 }
 
 // The page's own types.

@@ -201,7 +201,8 @@ impl Handling<'_> {
             .map_err(|why| WireError::new(Code::AgainstSchema, why))?;
         let mut event = self.attempt(front, || EventOutcome::Applied)?;
         if let Some(event) = &mut event {
-            (event.reply, event.side_effects) = (reply.as_deref().map(Excerpt::of), events::side_effects(commit));
+            event.reply = reply.as_deref().map(Excerpt::of);
+            events::add_side_effects(event, commit);
         }
         if commit.parts().is_empty() {
             self.record(event);
