@@ -1,5 +1,5 @@
 # The events of docs/survival.md. Those that lose something check that their command says so first.
-KEYS='document version expiry request pool reservation outgoing parked refusal inbox lease reply pending fired indexed sum stream'
+KEYS='document version expiry request pool reservation outgoing parked refusal inbox lease reply pending fired indexed sum stream past'
 shards() { isxctl shard list -o plain --columns SHARD --filter SERVICE=item; }
 replicas() { isxctl shard list -o plain --columns REPLICAS --filter SERVICE=item | tr , '\n'; }
 apply() { isxctl schema apply -f item.toml -f part.toml --yes "$@"; await '! finding INDEX_UNBUILT'; item patch fired --set note=n$RANDOM; }
@@ -19,7 +19,7 @@ event_new_leader() {
     isxctl shard lead $(shards) --on $(replicas | grep -vx $(leader $(shards)) | tail -1) --yes
 }
 event_restart() { with_worker restart; }
-event_upgrade() { with_worker restart; isxctl upgrade finalize --confirm dev; }
+event_upgrade() { with_worker restart; fails 14 "level 3" isxctl service set item --keep-history 1d; isxctl upgrade finalize --confirm dev; create_history; }
 
 event_add() {
     sed -i 's/^note = .*/note = { type = "string", index = true }\ncolour = { type = "string", default = "blue" }/' item.toml
@@ -44,8 +44,8 @@ event_delete() {
     fails 13 . item delete stream
     for key in $KEYS; do item delete $key --yes || [ $? = 3 ] || return; done
 }
-event_reclaim() { delete_where_possible; isxctl service set item --reclaim-after 1s --yes; }
-is_reclaimed() { for key in document version request refusal reply stream; do ! item history $key -o json | grep -q '"version"' || return; done; }
+event_reclaim() { delete_where_possible; isxctl service set item --reclaim-after 1s --keep-history 1s --yes; }
+is_reclaimed() { for key in document version request refusal reply stream past; do ! item history $key -o json | grep -q '"version"' || return; done; }
 event_drop() {
     sed '/^.child_relation/,/^.handler/{/^.handler/!d}' item.toml > alone.toml
     grep -v parent_relation part.toml | isxctl schema apply -f alone.toml -f - --allow-breaking --yes

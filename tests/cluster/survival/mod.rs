@@ -88,6 +88,8 @@ fn every_row_kind_has_a_cell_for_every_event() {
     events.sort_unstable();
     assert_eq!(Vec::from_iter(table.keys()), events);
     let mut states = Vec::from_iter((0..=u8::MAX).filter_map(RowKind::of).flat_map(states_of).copied());
+    // History rows lie in a key space of their own, and have no kind.
+    states.extend(["retained_history", "history_setting"]);
     states.sort_unstable();
     states.dedup();
     for (event, column) in &table {
@@ -95,7 +97,8 @@ fn every_row_kind_has_a_cell_for_every_event() {
         assert!(
             column
                 .values()
-                .all(|cell| ["kept", "lost", "may_be_lost", "blocks"].contains(&&**cell)),
+                .all(|cell| ["kept", "lost", "may_be_lost", "blocks"].contains(&&**cell)
+                    || event == "upgrade" && cell == "new"),
             "{event}"
         );
     }
@@ -151,15 +154,15 @@ fn check(group: usize, founder: Option<Release>) {
     let create = script(&format!("new_cluster a {nodes}; settle; {base}; create_states"));
     home.sh(r#"cp "$REPO"/tests/cluster/survival/*.toml ."#);
     match founder {
-        None => home.sh(&create),
+        None => home.sh(&format!("{create}; create_history")),
         Some(release) => home.sh(&release.script(&format!("sed -i /drop_refused/d item.toml; {create}"))),
     };
     let exists = |found: &str| !found.is_empty();
-    let before = Vec::from_iter(
-        table[events[0]]
-            .keys()
-            .map(|state| await_probe(&home, ("creation", state), exists)),
-    );
+    // No release has a state that is new. It is made after the upgrade.
+    let before = Vec::from_iter(table[events[0]].iter().map(|(state, cell)| match &**cell {
+        "new" => String::new(),
+        _ => await_probe(&home, ("creation", state), exists),
+    }));
     for &event in events {
         release_blockers(&home, event, &table[event]);
         home.sh(&script(&format!("event_{event}")));
@@ -175,6 +178,7 @@ fn check(group: usize, founder: Option<Release>) {
                     found.trim() == r#""version": 1000000000"#
                 }
                 "kept" => found == before,
+                "new" => exists(found),
                 "may_be_lost" => found == before || found.is_empty(),
                 _ => found.is_empty(),
             });

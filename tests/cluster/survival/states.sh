@@ -15,6 +15,7 @@ create_services() {
 create_states() {
     create_services
     item put document --data '{"note":"kept"}'
+    item put past --data '{"note":"earlier"}'
     for n in 1 2 3; do item put version --data {}; done
     item put expiry --data {} --ttl 30d
     item put request --data {} --request-id $REQUEST
@@ -53,6 +54,8 @@ create_states() {
     item patch stream --set note=later
 }
 
+create_history() { isxctl service set item --keep-history 30d; item patch past --set note=later; }
+
 renew() { work '{"extend":[{"entity":"item/lease",'"$(member id < lease.json)"',"seconds":3600}]}' | grep -o '"extended":.true'; }
 
 probe_documents() { item get document -o json | member note; }
@@ -72,6 +75,8 @@ probe_pending_timers() { item timers pending -o json | member nextAt; }
 probe_fired_timers() { [[ $(item timers fired -o name) != *late* ]] && item get fired -o json | member fees | grep -w 5; }
 probe_index_entries() { item list --where tag=red -o name; }
 probe_links_and_sums() { item get sum -o json | member weight; }
+probe_retained_history() { item get past --version 1 -o json | member note; }
+probe_history_setting() { isxctl service show item -o json | member keepMs | cut -d: -f1; }
 # A position that is lost must be refused, and never be accepted in silence.
 probe_stream_positions() {
     local events=$(stream -H "last-event-id: $(cat position)")
