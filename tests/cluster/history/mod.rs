@@ -135,6 +135,12 @@ mod sweep {
         print!("{}", run(&Sandbox::with_nodes(3, ""), "undo_an_import 100000"));
     }
 
+    #[test]
+    #[ignore = "sweep"]
+    fn an_action_for_10_100_children_is_undone() {
+        run(&Sandbox::with_nodes(1, ""), "family; undo_a_large_family");
+    }
+
     #[tokio::test]
     #[ignore = "sweep"]
     async fn a_reader_misses_none_of_100_000_versions() {

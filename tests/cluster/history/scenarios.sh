@@ -20,8 +20,8 @@ family() {
     fails 5 'keeps no history' isxctl campaign get c-1 --at 1s
     fails 2 'needs a time' isxctl service set campaign --history-max 1GiB
     says 'off -> 30d, at most 1 GiB' isxctl service set campaign --keep-history 30d --history-max 1GiB
-    isxctl service set profile --keep-history 30d
-    user importer
+    for service in advertiser profile; do isxctl service set $service --keep-history 30d; done
+    user importer; user other
 }
 
 earlier_versions() {
@@ -107,7 +107,24 @@ undo_actions() {
     says '3 reverted' isxctl campaign revert acting --to 3 --yes
     same
 
-    # The cascade is still under way when its parent returns.
+    # Another user pauses the campaign again. What that does to a child is no part of the mistake.
+    isxctl campaign patch acting --set status=paused --wait children
+    isxctl profile patch a-1 --set status=active
+    start=$(now)
+    as importer campaign patch acting --set status=active --wait children
+    as other campaign patch acting --set status=paused --wait children
+    isxctl undo --by importer --since "$start" --yes
+    says '"status":"paused"' isxctl profile get a-1 -o plain
+    fails 5 'result of a message' isxctl profile revert a-1 --to 1
+    before=$(isxctl profile export --prefix a- -q)
+
+    start=$(now)
+    as importer entity advertiser put new --data '{"name":"new"}'
+    as importer campaign patch acting --set advertiser=new --wait children
+    says '1 to delete' isxctl undo --by importer --since "$start" --dry-run
+    says '1 deleted' isxctl undo --by importer --since "$start" --yes
+
+    # The cascade is still under way.
     start=$(now)
     isxctl activity park campaign/acting profile/a-1 --because test
     as importer campaign delete acting --cascade apply --yes
@@ -115,6 +132,19 @@ undo_actions() {
     isxctl activity unpark campaign/acting profile/a-1
     isxctl undo --by importer --since "$start" --yes
     same
+}
+
+# The parent sends its actions in pages. Every tenth child was paused before.
+undo_a_large_family() {
+    isxctl campaign put large --data '{"name":"large"}'
+    records 10100 '{"campaign":"large"}' | sed '0~10 s/"large"/&,"status":"paused"/' | isxctl profile import - -q > /dev/null
+    await delivered
+    local start=$(now)
+    as importer campaign patch large --set status=paused --set paused_because=oops
+    says '10101 reverted' isxctl undo --by importer --since "$start" --yes
+    isxctl profile export -q > profiles
+    [ "$(grep -c '"paused"' profiles)" = 1010 ]
+    fails 1 '' grep oops profiles
 }
 
 undo_around_timers_and_erasures() {
@@ -138,6 +168,12 @@ undo_around_timers_and_erasures() {
     await delivered
     says '"ends":"2020-01-01T00:00:00Z".*"n":1|"n":1.*"ends":"2020' isxctl entity ad get ended -o plain
     [ -z "$(isxctl entity ad timers ended -o name)" ]
+
+    isxctl entity ad put lasting --data '{}' --ttl 100h
+    start=$(now)
+    as importer entity ad put lasting --data '{}' --ttl 1h
+    says '1 reverted' isxctl undo --by importer --since "$start" --service ad --yes
+    says '1 already as before' isxctl undo --by importer --since "$start" --service ad --yes
 
     isxctl service set ad --keep-history off --yes
     fails 5 'keeps no history' isxctl entity ad get ended --version 1

@@ -4,7 +4,6 @@
 //! again, so it needs no memory of the plan and can be repeated.
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -12,9 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use isx_client::{Client, ClientError, TimelineQuery};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, Proof};
+use isx_protocol::history::At;
 use isx_protocol::history::json::name_of;
 use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch};
-use isx_protocol::history::{At, SentMessage};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
@@ -31,12 +30,11 @@ use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::unexpected;
-use crate::render::text::{counted, now_ms};
+use crate::render::text::now_ms;
 
 const IN_FLIGHT: usize = 256;
 /// An entity is examined again when its version has changed before the write, at most so often.
 const ATTEMPTS: usize = 3;
-const POLL: Duration = Duration::from_millis(20);
 
 pub(super) struct Job<'a> {
     pub(super) env: &'a Environment,
@@ -44,16 +42,18 @@ pub(super) struct Job<'a> {
     pub(super) schemas: BTreeMap<String, Schema>,
     /// The services that keep history.
     pub(super) retaining: BTreeSet<String>,
+    /// The user who runs the command.
+    pub(super) operator: Option<String>,
     /// For a revert, whether it has `--force`.
     revert: Option<bool>,
     /// False once some messages have not arrived in time. The others are then not waited for.
-    is_patient: Cell<bool>,
+    pub(super) is_patient: Cell<bool>,
     /// Whether some parent of this pass has sent messages.
     has_sent: Cell<bool>,
     pub(super) report: RefCell<Report>,
     parents: RefCell<Parents>,
     /// In a plan, what would have become of each entity that has a relation.
-    planned: RefCell<BTreeMap<Position, Verdict>>,
+    pub(super) planned: RefCell<BTreeMap<Position, Verdict>>,
 }
 
 /// The changes to undo in one service.
@@ -75,6 +75,7 @@ impl<'a> Job<'a> {
             client,
             schemas: parsed.map(|schema| (schema.service.clone(), schema)).collect(),
             retaining: quota::status(client).await?.quotas.history.into_keys().collect(),
+            operator: env.own_name()?,
             revert,
             is_patient: Cell::new(true),
             has_sent: Cell::default(),
@@ -206,10 +207,10 @@ impl<'a> Job<'a> {
                 (finding.verdict, finding.detail) = (Verdict::ChangedSince, "it keeps changing".to_owned());
             }
             if schema.is_some_and(|schema| !schema.children.is_empty()) && !finding.verdict.is_skip() {
-                self.parents.borrow_mut().insert(entity.clone(), finding.window);
-                if !may_delete && finding.has_sent {
-                    self.has_sent.set(true);
-                    self.follow_messages(service, key, &finding).await?;
+                self.has_sent.set(self.has_sent.get() || finding.has_sent);
+                // A child that went back now could still receive an action afterwards.
+                if may_delete || !finding.has_sent || self.follow_messages(service, key, &mut finding).await? {
+                    (self.parents.borrow_mut()).insert(entity.clone(), finding.first_ms..=finding.last_ms);
                 }
             }
             let has_relations = schema.is_some_and(|schema| schema.children.len() + schema.parents.len() > 0);
@@ -222,40 +223,6 @@ impl<'a> Job<'a> {
             return Ok(Some(finding.verdict));
         }
         Ok(None)
-    }
-
-    /// Waits until a parent's messages have arrived, and lists what of their effects cannot be undone.
-    async fn follow_messages(&self, service: &str, key: &str, finding: &Finding) -> Result<(), CtlError> {
-        let (entity, deadline) = (Position::new(service, key), Instant::now() + self.client.timeout());
-        for sent in &finding.sent {
-            let child = sent.to.parts().0;
-            if !self.retaining.contains(child) && self.is_for_child(service, sent) {
-                let why = format!(
-                    "{child} keeps no history, so `{}` from {} stays",
-                    sent.action,
-                    name_of(&entity)
-                );
-                self.report
-                    .borrow_mut()
-                    .skip(&Position::new(child, "*"), Verdict::Incomplete, &why);
-            }
-        }
-        while let outstanding @ 1.. = self.client.messages(service, key, None).await?.outstanding {
-            if !self.is_patient.get() || Instant::now() >= deadline {
-                self.is_patient.set(false);
-                let why = format!("{} outstanding", counted(outstanding as usize, "message"));
-                self.report.borrow_mut().skip(&entity, Verdict::Pending, &why);
-                break;
-            }
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(())
-    }
-
-    /// Whether a message changes only a child's document, which can go back with its parent.
-    fn is_for_child(&self, service: &str, sent: &SentMessage) -> bool {
-        let receiver = self.schemas.get(sent.to.parts().0);
-        receiver.is_some_and(|schema| schema.parent_field(service).is_some() && schema.handler(&sent.action).is_none())
     }
 
     pub(super) async fn examine(
@@ -286,7 +253,12 @@ impl<'a> Job<'a> {
         let mut query = TimelineQuery::default();
         query.limit = 4;
         let mut page = self.client.timeline(service, key, query).await?;
-        let mut examination = Examination::new(selection, page.version, self.revert == Some(true));
+        let mut examination = Examination::new(
+            selection,
+            page.version,
+            self.revert == Some(true),
+            self.operator.as_deref(),
+        );
         loop {
             let is_complete = {
                 let parents = self.parents.borrow();
@@ -331,6 +303,11 @@ impl<'a> Job<'a> {
             (finding.verdict, finding.detail) = (verdict, detail);
             return Ok(true);
         }
+        // While the plan has not moved its children, the schema could refuse the delete of a parent.
+        if self.env.only_tries() && finding.verdict == Verdict::Delete && !self.children(service, key).await?.is_empty()
+        {
+            return Ok(true);
+        }
         let mut write = Write::new(service, key, self.change(service, key, finding).await?);
         write.condition = match finding.current.exists {
             true => Condition::IfVersion(finding.current.version),
@@ -339,7 +316,7 @@ impl<'a> Job<'a> {
         match self.client.write(write).await {
             Ok(written) => {
                 self.report.borrow_mut().wrote(&written);
-                (finding.window.last_ms, finding.window.last_action_ms) = (written.updated_ms, written.updated_ms);
+                (finding.last_ms, finding.own_version) = (written.updated_ms, Some(written.version));
                 finding.has_sent |= !written.sent.is_empty();
             }
             Err(ClientError::Refused(error)) if matches!(error.code, Code::VersionConflict | Code::Exists) => {
@@ -384,86 +361,11 @@ impl<'a> Job<'a> {
         {
             let [now, then] = [&now, &then].map(|document| rule.timer_for(document.as_ref()?));
             if let Some(timer) = then.filter(|then| now.as_ref() != Some(then))
-                && matches!(timer.schedule, Schedule::At(due_ms) if due_ms < finding.window.first_ms)
+                && matches!(timer.schedule, Schedule::At(due_ms) if due_ms < finding.first_ms)
             {
                 parts = parts.restore_timer(timer, true);
             }
         }
         Ok(change(&saved, true, parts))
     }
-
-    /// A delete must not cascade to children that stay, and a child must not join a deleted parent, which would delete it.
-    async fn relation_obstacle(
-        &self,
-        service: &str,
-        key: &str,
-        finding: &Finding,
-    ) -> Result<Option<(Verdict, String)>, CtlError> {
-        let Some(schema) = self.schemas.get(service) else {
-            return Ok(None);
-        };
-        let planned = |service: &str, key: &str| self.planned.borrow().get(&Position::new(service, key)).copied();
-        for relation in schema.children.iter().filter(|_| finding.verdict == Verdict::Delete) {
-            let field = self
-                .schemas
-                .get(&relation.service)
-                .and_then(|child| child.parent_field(service));
-            let children = self.client.children(service, key, &relation.field).await?;
-            let leaves = |child: &&String| {
-                matches!(
-                    planned(&relation.service, child),
-                    Some(Verdict::Delete | Verdict::Revert)
-                )
-            };
-            for child in children.iter().map(|child| &child.key).filter(|child| !leaves(child)) {
-                // A child that has just left is listed until its message arrives.
-                let document = self
-                    .client
-                    .get(&relation.service, child)
-                    .await?
-                    .map(|child| child.document);
-                if field.is_some_and(|field| text_of(document.as_ref(), &field.field).as_deref() == Some(key)) {
-                    return Ok(Some((
-                        Verdict::ChangedSince,
-                        format!("it has the child {}/{child}", relation.service),
-                    )));
-                }
-            }
-        }
-        for relation in &schema.parents {
-            let [now, then] =
-                [&finding.current, &finding.target].map(|at| text_of(at.document.as_ref(), &relation.field));
-            if let Some(parent) = then.filter(|then| now.as_ref() != Some(then))
-                && planned(&relation.service, &parent) != Some(Verdict::Create)
-                && self.client.get(&relation.service, &parent).await?.is_none()
-                && !self.client.history(&relation.service, &parent).await?.is_empty()
-            {
-                return Ok(Some((
-                    Verdict::Refused,
-                    format!("its parent {}/{parent} is deleted", relation.service),
-                )));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The services that a change of these can cascade to, and these themselves.
-    pub(super) fn with_descendants<'s>(&'s self, services: impl IntoIterator<Item = &'s str>) -> BTreeSet<&'s str> {
-        let (mut all, mut open) = (BTreeSet::new(), Vec::from_iter(services));
-        while let Some(service) = open.pop() {
-            let children = self
-                .schemas
-                .get(service)
-                .into_iter()
-                .flat_map(|schema| &schema.children);
-            if all.insert(service) {
-                open.extend(children.map(|relation| relation.service.as_str()));
-            }
-        }
-        all
-    }
-}
-
-fn text_of(document: Option<&Bytes>, field: &str) -> Option<String> {
-    Some(Document::parse(document?).ok()?.text(field)?.into_owned())
 }

@@ -1,4 +1,5 @@
 //! `isxctl undo` and `isxctl entity SERVICE revert`: put entities back to earlier versions from their retained history.
+mod family;
 mod job;
 mod report;
 mod select;
@@ -57,7 +58,7 @@ pub struct RevertArgs {
     /// Fail unless the entity is at this version
     #[arg(long, value_name = "V")]
     if_version: Option<u64>,
-    /// Revert although later versions sent messages, reserved or changed timers; those effects stay
+    /// Revert although later versions sent or received messages, reserved or changed timers; those effects stay
     #[arg(long)]
     force: bool,
 }
@@ -131,7 +132,7 @@ pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
         let began_ms = text::now_ms();
         let result = Signals::catch()?.interrupt(job.pass(&candidates)).await;
         let written = job.report.borrow().written;
-        reverse = env.own_name()?.zip(written).map(|(operator, (first, last))| {
+        reverse = job.operator.as_ref().zip(written).map(|(operator, (first, last))| {
             let services = candidates.iter().filter(|_| !args.service.is_empty());
             let services = String::from_iter(services.map(|of| format!(" --service {}", of.service)));
             let (first, last) = (instant_text(first), instant_text(last));
@@ -207,7 +208,7 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
         let descendants = job.with_descendants(children.map(|relation| relation.service.as_str()));
         let descendants = descendants.into_iter().filter(|child| job.retaining.contains(*child));
         for child in parents_first(Vec::from_iter(descendants), |name| job.schemas.get(name)) {
-            let since_ms = finding.window.first_ms;
+            let since_ms = finding.first_ms;
             candidates.push(Candidates {
                 service: child.to_owned(),
                 selection: Selection::Cascades { since_ms },
@@ -242,8 +243,10 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
         return Err(CtlError::new(code, format!("cannot revert {service}/{key}: {why}")));
     }
     let text = match report.count(|_| true) {
-        0 | 1 if writes == 0 => format!("{service}/{key} already is as in version {target}\n"),
-        1 if is_run => format!(
+        0 | 1 if writes == 0 && report.count(Verdict::is_skip) == 0 => {
+            format!("{service}/{key} already is as in version {target}\n")
+        }
+        1 if is_run && report.count(is_write) == 1 => format!(
             "{service}/{key}   v{}   as in version {target}\n",
             report.version.unwrap_or(current)
         ),

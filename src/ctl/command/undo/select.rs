@@ -1,5 +1,6 @@
 //! Reads one entity's timeline, newest first, and decides what undoing the selected changes means for it.
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use isx_protocol::history::{EventOutcome, EventSource, Revision, SentMessage, TimelineEntry};
 use isx_protocol::key::Position;
@@ -27,25 +28,13 @@ impl Selection {
     }
 }
 
-/// The entities whose changes are being undone.
-pub(super) type Parents = BTreeMap<Position, Window>;
+/// The entities whose changes are being undone, each with the times of the messages that belong to those. Unit: ms since 1970.
+pub(super) type Parents = BTreeMap<Position, RangeInclusive<u64>>;
 
-/// When a parent has sent the messages whose effects are undone with it. Unit: ms since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Window {
-    pub(super) first_ms: u64,
-    pub(super) last_ms: u64,
-    /// The same for the schema's actions, which the write of an earlier undo has triggered too.
-    pub(super) last_action_ms: u64,
-}
-
-impl Window {
-    fn covers(self, action: &str, sent_ms: u64) -> bool {
-        let is_action = !["put", "delete", "detach"].contains(&action);
-        (self.first_ms..=if is_action { self.last_action_ms } else { self.last_ms }).contains(&sent_ms)
-    }
-}
-
+/// The messages with which a parent replaces or removes children, as opposed to its schema's actions.
+const CASCADES: [&str; 3] = ["put", "delete", "detach"];
+/// Times to live that end closer together than this are the same. Unit: ms.
+const EXPIRY_TOLERANCE_MS: u64 = 1_000;
 /// Messages that keep relations up to date or answer another one. They carry out no change.
 const BOOKKEEPING: [&str; 4] = ["attach", "leave", "refused", "reply"];
 pub(super) const ERASED: &str = "its older history was erased or trimmed";
@@ -75,9 +64,12 @@ impl Verdict {
 /// What has happened to the entity from some entry up to now.
 #[derive(Debug, Clone, Default)]
 struct Later {
-    /// The oldest version that is not selected, and the number of such versions.
+    /// The oldest version that is not selected.
     foreign: Option<String>,
-    foreign_count: usize,
+    /// Some of those versions lie between selected ones.
+    is_interleaved: bool,
+    /// The only such version is the newest one, and could be the write of an earlier run of this undo.
+    may_be_undone: bool,
     /// A handler or a reservation has relied on the entity without changing it.
     used: Option<String>,
     /// Why a selected change cannot be undone.
@@ -116,7 +108,11 @@ pub(super) struct Finding {
     pub(super) target: Revision,
     /// A selected delete, which has removed pool sums and timers.
     pub(super) delete: Option<u64>,
-    pub(super) window: Window,
+    /// See [`Parents`].
+    pub(super) first_ms: u64,
+    pub(super) last_ms: u64,
+    /// The current version, if it is a selected one or undoes them. Its messages can be sent in pages after `last_ms`.
+    pub(super) own_version: Option<u64>,
     /// See [`Later::sent`].
     pub(super) sent: Vec<SentMessage>,
     /// Whether those changes, or the write that undoes them, may have messages under way.
@@ -127,6 +123,8 @@ pub(super) struct Examination<'a> {
     selection: &'a Selection,
     /// Lets a revert pass over side effects.
     is_forced: bool,
+    /// The user who runs the command.
+    operator: Option<&'a str>,
     current: Option<Revision>,
     /// The version that the next entry should have made.
     expected: u64,
@@ -138,10 +136,11 @@ pub(super) struct Examination<'a> {
 
 impl<'a> Examination<'a> {
     /// `version` is the entity's current one.
-    pub(super) fn new(selection: &'a Selection, version: u64, is_forced: bool) -> Self {
+    pub(super) fn new(selection: &'a Selection, version: u64, is_forced: bool, operator: Option<&'a str>) -> Self {
         Self {
             selection,
             is_forced,
+            operator,
             current: None,
             expected: version,
             later: Later::default(),
@@ -174,7 +173,7 @@ impl<'a> Examination<'a> {
         self.current
             .get_or_insert_with(|| entry.after.clone().unwrap_or_default());
         let window = event.cascaded_from().and_then(|parent| parents.get(parent));
-        let is_selected = (window.zip(sent_ms)).is_some_and(|(window, sent_ms)| window.covers(&event.action, sent_ms))
+        let is_selected = (window.zip(sent_ms)).is_some_and(|(window, sent_ms)| window.contains(&sent_ms))
             || match self.selection {
                 Selection::User { name, until_ms, .. } => event.user() == Some(name) && entry.time_ms <= *until_ms,
                 Selection::Versions(_, last) => entry.id.version <= *last,
@@ -187,8 +186,11 @@ impl<'a> Examination<'a> {
             // The time to live is that of a selected version, of the target, or of a version that is an obstacle itself.
             self.later.add_effects(&entry);
         } else {
+            let cascades = event.sent.iter().any(|sent| CASCADES.contains(&sent.action.as_str()));
+            let is_operators = self.operator.is_some() && event.user() == self.operator;
+            self.later.may_be_undone = self.later.foreign.is_none() && is_operators && !cascades;
+            self.later.is_interleaved = self.has_selected;
             self.later.foreign = Some(format!("version {}: {}", entry.id.version, cause(event)));
-            self.later.foreign_count += 1;
             if !self.has_selected {
                 self.later.last_ms = Some(entry.time_ms.saturating_sub(1));
             }
@@ -199,7 +201,11 @@ impl<'a> Examination<'a> {
     fn select(&mut self, entry: &TimelineEntry, before: Revision) {
         let (event, later, version) = (&entry.event, &mut self.later, entry.id.version);
         let (effects, is_revert) = (event.side_effects, matches!(self.selection, Selection::Versions(..)));
+        // Reverting the receiver of a transfer would destroy money.
+        let is_received = matches!(event.source, EventSource::Message { .. })
+            && (event.is_handler || !CASCADES.contains(&event.action.as_str()) && event.action != "merge");
         let irreversible = [
+            (is_received && is_revert, "is the result of a message"),
             (event.is_handler && !is_revert, "is the result of a handler"),
             (effects.messages, "sent messages"),
             (effects.reservations, "reserved, or settled a reservation"),
@@ -228,8 +234,15 @@ impl<'a> Examination<'a> {
     /// `is_complete` is false if the timeline has ended while older entries still mattered. `None` if nothing was selected.
     pub(super) fn finish(self, is_complete: bool, now_ms: u64) -> Option<Finding> {
         let ((first_ms, target, later), current) = (self.first?, self.current?);
+        let has_same_expiry = match (current.expires_ms, target.expires_ms) {
+            (Some(now), Some(then)) => now.abs_diff(then) < EXPIRY_TOLERANCE_MS,
+            (now, then) => now == then,
+        };
+        // With the same document, timers and pools can still differ, and the change of another can be overwritten.
+        let has_lost_state =
+            target.exists && later.foreign.is_none() && (later.delete.is_some() || later.local.is_some());
         let is_same =
-            (&current.document, current.expires_ms.is_some()) == (&target.document, target.expires_ms.is_some());
+            current.document == target.document && has_same_expiry && !has_lost_state && !later.is_interleaved;
         // A delete clears pools and timers, so others must not have relied on them since.
         let is_cleared = !target.exists || later.delete.is_some();
         let obstacles = [
@@ -237,7 +250,7 @@ impl<'a> Examination<'a> {
             (Verdict::SideEffects, later.irreversible),
             (Verdict::SideEffects, later.local.filter(|_| target.exists && !is_same)),
             (Verdict::Same, is_same.then(String::new)),
-            (Verdict::ChangedSince, later.foreign),
+            (Verdict::ChangedSince, later.foreign.clone()),
             (
                 Verdict::ChangedSince,
                 later.used.filter(|_| is_cleared && current.exists && !self.is_forced),
@@ -255,26 +268,23 @@ impl<'a> Examination<'a> {
         };
         let obstacle = obstacles.into_iter().find_map(|(verdict, why)| Some((verdict, why?)));
         let (verdict, detail) = obstacle.unwrap_or((write, String::new()));
-        let last_ms = later.last_ms.unwrap_or(u64::MAX);
-        let was_undone = verdict == Verdict::Same && later.foreign_count == 1;
-        let window = Window {
-            first_ms,
-            last_ms,
-            last_action_ms: if was_undone {
-                last_ms.max(current.updated_ms)
-            } else {
-                last_ms
-            },
+        let was_undone = verdict == Verdict::Same && later.may_be_undone;
+        let is_own = was_undone || later.foreign.is_none();
+        let detail = match verdict == Verdict::ChangedSince && !later.sent.is_empty() {
+            true => detail + "; what its messages did stays too",
+            false => detail,
         };
         Some(Finding {
             verdict,
             detail,
+            first_ms,
+            last_ms: later.last_ms.filter(|_| !is_own).unwrap_or(current.updated_ms),
+            own_version: is_own.then_some(current.version),
             current,
             target,
             delete: later.delete,
             has_sent: was_undone || !later.sent.is_empty(),
             sent: later.sent,
-            window,
         })
     }
 }

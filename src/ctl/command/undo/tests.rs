@@ -2,7 +2,7 @@ use isx_protocol::history::{EntryId, Event, EventSource, Revision, TimelineEntry
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 
-use super::select::{Examination, Parents, Selection, Verdict, Window};
+use super::select::{Examination, Parents, Selection, Verdict};
 
 /// Judges a timeline in which version 1 is from before the selected time. Each step is `WHO ACTION DOCUMENT`, where a document of
 /// `-` is a delete and one of `=` makes no version. The result is the verdict and the version to go back to.
@@ -55,13 +55,8 @@ fn judge_from(first: Option<&str>, steps: &[&str], retained: usize) -> Option<(V
         since_ms: 100,
         until_ms: 102,
     };
-    let window = Window {
-        first_ms: 100,
-        last_ms: 101,
-        last_action_ms: 102,
-    };
-    let parents = Parents::from([(Position::new("parent", "mine"), window)]);
-    let mut examination = Examination::new(&selection, current.version, false);
+    let parents = Parents::from([(Position::new("parent", "mine"), 100..=101)]);
+    let mut examination = Examination::new(&selection, current.version, false, Some("admin"));
     let is_complete = !entries
         .into_iter()
         .rev()
@@ -77,6 +72,11 @@ fn an_entity_goes_back_to_before_the_first_selected_change() {
     assert_eq!(judge(&["me put a", "me put b"]), Some((Verdict::Revert, 1)));
     assert_eq!(judge(&["other put a", "me put b"]), Some((Verdict::Revert, 2)));
     assert_eq!(judge(&["me delete -"]), Some((Verdict::Create, 1)));
+    assert_eq!(
+        judge(&["me delete -", "me put old"]),
+        Some((Verdict::Revert, 1)),
+        "for its timers"
+    );
     assert_eq!(judge(&["me put a", "- expire -"]), Some((Verdict::Create, 1)));
     assert_eq!(judge_from(None, &["me put a"], 9), Some((Verdict::Delete, 0)));
     assert_eq!(
@@ -92,6 +92,7 @@ fn no_change_of_another_is_lost() {
     for steps in [
         &["me put a", "other put b"][..],
         &["me put a", "other put b", "me put c"],
+        &["me put old", "other put b", "me put old"],
         &["me put a", "other delete -"],
         &["me put a", "account/a deposit b"],
         &["me put a", "parent/other put b"],
@@ -116,6 +117,7 @@ fn a_change_with_effects_is_skipped() {
         &["me put a", "me send b"],
         &["me call a"],
         &["me schedule a"],
+        &["me schedule old"],
     ] {
         assert_eq!(judge(steps), Some((Verdict::SideEffects, 1)), "{steps:?}");
     }
@@ -131,8 +133,10 @@ fn children_follow_their_parent() {
     assert_eq!(judge(&["parent/mine delete -"]), Some((Verdict::Create, 1)));
     assert_eq!(judge(&["me put a", "parent/mine pause b"]), Some((Verdict::Revert, 1)));
     assert_eq!(judge(&["parent/mine pause a"]), Some((Verdict::Revert, 1)));
-    let resumed = ["other put a", "parent/mine pause b", "parent/mine resume c"];
-    assert_eq!(judge(&resumed), Some((Verdict::Revert, 2)));
+    assert_eq!(
+        judge(&["other put a", "parent/mine resume c"]),
+        Some((Verdict::Revert, 2))
+    );
     assert_eq!(judge(&["parent/other delete -"]), None);
 }
 

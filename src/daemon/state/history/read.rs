@@ -184,6 +184,7 @@ impl Reader<'_> {
             page.entries.push(entry);
         }
         (page.version, page.reaches_ms) = (chain.head.version, self.shard.history_reach_ms(self.wall_ms));
+        page.read_ms = self.wall_ms;
         Ok(page)
     }
 

@@ -395,6 +395,8 @@ pub struct Timeline {
     pub version: u64,
     /// The shard's history is complete from this time on, except where an entity's was erased or too large. Unit: ms since 1970.
     pub reaches_ms: u64,
+    /// When the page was read, by the clock that times the entries. Unit: ms since 1970.
+    pub read_ms: u64,
 }
 
 /// A change in a stream of versions. Its `document` is present unless it is a delete.

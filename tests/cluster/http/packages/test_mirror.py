@@ -89,3 +89,4 @@ def test_the_mirror_reports_gaps_and_starts_again(local, client):
     with mirror.running():
         until(lambda: mirror.documents() == {"new": {}})
     assert "the position has expired" in mirror.errors.read_text()
+    assert mirror.rows("SELECT key, after_gap FROM changes ORDER BY rowid") == [("old", 1), (None, 1), ("new", 0)]

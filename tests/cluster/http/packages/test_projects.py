@@ -34,7 +34,7 @@ def test_the_order_workflow_and_handler_types(local):
     assert [" ".join(line.split()[1:]) for line in lines[:13]] == outcomes + ["14 sold, 0 reserved"] * 3
     assert lines[13:] == ["charges: 7 captured, 3 voided"]
     declined = [
-        'handler place called by operator .* data +{"amount":1001,',
+        'handler place called by operator.* data +{"amount":1001,',
         "sent +reserve to warehouse/",
         "timer +timeout set after 5m",
         "handler decided from warehouse/",
