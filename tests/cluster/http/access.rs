@@ -45,8 +45,8 @@ async fn routes(site: &Site) -> Vec<(String, String, Needs)> {
                 (_, "commit") => r#"{"patch":{},"return":true}"#,
                 _ => "{}",
             };
-            // Cancelling has no dry run, and changes nothing here because the call does not exist.
-            let dry_run = if method == "get" || path.contains("/calls/") {
+            // Cancelling and erasing have no dry run, and change nothing here because the call and the history do not exist.
+            let dry_run = if method == "get" || path.contains("/calls/") || path.ends_with("/history") {
                 ""
             } else {
                 "?dryRun=true"
@@ -57,7 +57,7 @@ async fn routes(site: &Site) -> Vec<(String, String, Needs)> {
                 Needs::WholeService
             };
             routes.push((
-                format!("{} {path}{dry_run}", method.to_uppercase()),
+                format!("{} {}{dry_run}", method.to_uppercase(), path.replace("/at/1", "/at/1s")),
                 body.to_owned(),
                 needs,
             ));
@@ -137,6 +137,8 @@ fn no_route_is_wrongly_allowed_or_refused() {
                     };
                     let is_allowed =
                         is_inside && (role != "viewer" || line.starts_with("GET") || line.ends_with("_get"));
+                    let is_erasure = line.starts_with("DELETE") && line.ends_with("/history");
+                    let is_allowed = is_allowed && (role == "admin" || !is_erasure);
                     let mut headers = vec![if is_watch {
                         ("accept", "text/event-stream")
                     } else {
