@@ -40,8 +40,8 @@ pub(super) async fn at_time(call: &mut Call<'_, impl Node>, entity: (&str, &str)
 }
 
 pub(super) async fn at_version(call: &mut Call<'_, impl Node>, entity: (&str, &str), version: &str) -> Answer {
-    let version = parse("the version", Some(version), "a number, such as 7")?;
-    revision(call, entity, At::Version(version.unwrap_or_default())).await
+    let version = parse("the version", Some(version), "a number above 0, such as 7")?;
+    revision(call, entity, At::Version(version.map_or(0, std::num::NonZeroU64::get))).await
 }
 
 async fn revision(call: &mut Call<'_, impl Node>, (service, key): (&str, &str), at: At) -> Answer {

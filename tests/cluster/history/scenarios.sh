@@ -30,6 +30,7 @@ earlier_versions() {
     isxctl campaign patch e-1 --set 'name=<b>' --set note=12345678901234567890
     says '"note":1.10' isxctl campaign get e-1 --at "$between" -o plain
     says '"name":"a"' http campaign/e-1/versions/1
+    says '"status":400' http campaign/e-1/versions/0
     says '"version":1,' http "campaign/e-1/at/$between"
     says 'changed +note 1.10 -> 12345678901234567890' isxctl campaign history e-1 --diff
     says '"old":1.10,"new":12345678901234567890' http 'campaign/e-1/timeline?diff=true'
