@@ -45,5 +45,5 @@ pub use self::monitoring::shard_counters::ShardCounters;
 use self::monitoring::status;
 pub use self::monitoring::{events, inspection, trace, verify, waits};
 #[doc(hidden)]
-pub use self::rpc::{backup, inbox, journal, liveness, recovery, standby, v1};
+pub use self::rpc::{backup, inbox, journal, liveness, recovery, standby, v1, workflow};
 pub use self::rpc::{calls, client_record, endpoint, hello, message, request, stranger, target, trial};

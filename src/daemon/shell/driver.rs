@@ -495,6 +495,7 @@ impl Driver {
         let intercepted = match request {
             Request::Gateway => Intercepted::Answer(self.gateway(session, clock)),
             Request::Inspect(topic) => Intercepted::Answer(self.inspect(topic, clock)),
+            Request::SkipTime { limit_ms } => Intercepted::Answer(self.skip_time(limit_ms, clock)),
             Request::Trust(TrustStep::Show) => {
                 Intercepted::Answer(rotation::state(&self.shared, session.principal.role))
             }

@@ -1,6 +1,6 @@
 //! Faults that `isxctl dev chaos` and `isxctl dev time` cause in a local cluster.
 //!
-//! A node looks for them only if its configuration names a file in `dev.faults`. No request can cause one.
+//! A node looks for them only if its configuration names a file in `dev.faults`. No request can cause one, and only such a node skips time.
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +24,25 @@ impl FaultFile {
             now: Faults::default(),
             sync_delay_ms: Arc::default(),
         }
+    }
+
+    pub(super) fn is_configured(&self) -> bool {
+        self.path.is_some()
+    }
+
+    /// Moves both clocks ahead. The file keeps the wall clock's lead for the next start.
+    pub(super) fn skip(&mut self, ms: u64) -> std::io::Result<()> {
+        let faults = Faults {
+            clock_ahead_ms: self.now.clock_ahead_ms.saturating_add_unsigned(ms),
+            ..self.now.clone()
+        };
+        if let Some(path) = &self.path {
+            std::fs::write(path, serde_json::to_string(&faults)?)?;
+        }
+        clock::set_ahead(faults.clock_ahead_ms);
+        clock::skip(isx_core::time::Span::millis(ms));
+        self.now = faults;
+        Ok(())
     }
 
     /// Reads the file again; a missing one means no faults. Returns the shards whose replicas are to count as damaged from now on.

@@ -53,6 +53,7 @@ knobs! {
     cached_shards_max: usize = CACHED_SHARDS_MAX, 4, CACHED_SHARDS_MAX;
     node_changes_max: usize = NODE_CHANGES_MAX, 2, NODE_CHANGES_MAX;
     journal_page_bytes: usize = JOURNAL_PAGE_BYTES, 1_500, JOURNAL_PAGE_BYTES;
+    run_sweep_rows: u64 = RUN_SWEEP_ROWS, 2, RUN_SWEEP_ROWS;
 }
 
 const _: () = assert!(2 * NAMES.len() <= u64::BITS as usize);

@@ -117,6 +117,8 @@ pub const INBOX_MESSAGES_MAX: u64 = 10_000;
 pub const INBOX_BYTES_MAX: u64 = 64 << 20;
 /// Inboxes that a node lists as ready for one handler. It finds the others in the rows. Unit: inboxes.
 pub const READY_INBOXES_MAX: usize = 8_192;
+/// Entries of a deleted or restarted run's journal that one step removes.
+pub const RUN_SWEEP_ROWS: u64 = 1_000;
 /// An answer takes no further journal rows once it has this size. Unit: bytes.
 pub const JOURNAL_PAGE_BYTES: usize = 1 << 20;
 /// Messages that a shard may have outstanding. Unit: messages.

@@ -118,6 +118,8 @@ pub const RECOVERY_IN_PLACE: u32 = 3;
 pub const RESTORED_TOKENS: u32 = 3;
 /// A service can retain earlier versions, and a timeline of each entity.
 pub const HISTORY: u32 = 3;
+/// A service can be a workflow, whose entities are runs with journals.
+pub const WORKFLOWS: u32 = 3;
 
 /// The newest format of backups, which adds the rounds of continuous backup. This build reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 2;
@@ -230,6 +232,7 @@ impl Request {
                     InboxWrite::EarlyResults { .. } => Some(("keeping a lease", LASTING_LEASES)),
                     InboxWrite::CallWithDeadline { .. } => Some(("a call's deadline", CALL_CONTROL)),
                     InboxWrite::Cancel { .. } => Some(("cancelling a call", CALL_CONTROL)),
+                    InboxWrite::Turn(_) | InboxWrite::ToRun { .. } => Some(("a workflow", WORKFLOWS)),
                     other => other.commits().find_map(restores),
                 },
                 _ => None,
@@ -238,6 +241,11 @@ impl Request {
                 query: InboxQuery::Progress { .. },
                 ..
             } => Some(("a call's progress", CALL_CONTROL)),
+            Request::Inbox {
+                query: InboxQuery::Journal { .. },
+                ..
+            } => Some(("a workflow", WORKFLOWS)),
+            Request::SkipTime { .. } => Some(("skipping time", WORKFLOWS)),
             Request::PullAssignments { .. } => Some(("a worker", LASTING_LEASES)),
             Request::Retained { .. }
             | Request::SearchHistory(_)

@@ -85,10 +85,16 @@ rules! {
     "AccessChange::SetScope" "name": 1, USER_NAME_BYTES_MAX, Word;
     "Allowed" "name": 1, LABEL_BYTES_MAX, Label;
     "Allowed" "zone": 1, LABEL_BYTES_MAX, Label;
+    "Answer::Refused" "0": 0, REASON_BYTES_MAX, Lines;
+    "Answer::Replied" "0": 0, crate::inbox::DATA_BYTES_MAX, Any;
     // A node words these, from what was asked of it; the directory cuts them.
     "AuditEntry" "about": 0, SCHEMA_BYTES_MAX, Any;
     "AuditEntry" "call": 0, SCHEMA_BYTES_MAX, Any;
     "AuditEntry" "who": 0, SCHEMA_BYTES_MAX, Any;
+    "BodyOf::Answer" "token": 0, REASON_BYTES_MAX, Line;
+    "BodyOf::Ask" "action": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Ask" "params": 0, DOCUMENT_BYTES_MAX, Any;
+    "BodyOf::Ask" "token": 0, REASON_BYTES_MAX, Line;
     "BodyOf::Attach" "relation": 0, NAME_BYTES_MAX, Line;
     "BodyOf::Attach" "values": 0, NAME_BYTES_MAX, Line;
     "BodyOf::Call" "action": 0, NAME_BYTES_MAX, Line;
@@ -156,6 +162,8 @@ rules! {
     "InboxWrite::CallWithDeadline" "handler": 1, WORD_BYTES_MAX, Word;
     "InboxWrite::Clear" "by": 0, REASON_BYTES_MAX, Line;
     "InboxWrite::Skip" "by": 0, REASON_BYTES_MAX, Line;
+    "InboxWrite::ToRun" "action": 1, WORD_BYTES_MAX, Word;
+    "InboxWrite::ToRun" "data": 0, crate::inbox::DATA_BYTES_MAX, Any;
     "LedgerCommand::Turn" "result": 0, SCHEMA_BYTES_MAX, Any;
     "NewSchema" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "NewSchema" "text": 0, SCHEMA_BYTES_MAX, Any;
@@ -263,6 +271,12 @@ rules! {
     "StandbyStep::Catalog" "ca": 1, VALUE_BYTES_MAX, Line;
     "StandbyStep::Catalog" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Tentative::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
+    "Then::Cancelled" "0": 0, REASON_BYTES_MAX, Lines;
+    "Then::Complete" "0": 0, crate::inbox::DATA_BYTES_MAX, Any;
+    "Then::Fail" "0": 0, REASON_BYTES_MAX, Lines;
+    "Then::Park" "0": 0, REASON_BYTES_MAX, Lines;
+    "Then::Restart" "input": 0, crate::inbox::DATA_BYTES_MAX, Any;
+    "Then::Restart" "signals": 0, crate::inbox::DATA_BYTES_MAX, Any;
     "Timer" "action": 1, NAME_BYTES_MAX, Line;
     "Timer" "data": 0, crate::timer::DATA_BYTES_MAX, Any;
     "Timer" "name": 1, WORD_BYTES_MAX, Word;
@@ -271,6 +285,9 @@ rules! {
     "TrustStep::AddKey" "key": 1, PEM_BYTES_MAX, Lines;
     "TrustStep::SetAuthorities" "authorities": 1, 4 * PEM_BYTES_MAX, Lines;
     "TrustStep::SetAuthorities" "expected": 1, 4 * PEM_BYTES_MAX, Lines;
+    "Turn" "waiting": 0, REASON_BYTES_MAX, Lines;
+    "TurnEffect" "id": 1, crate::workflow::ID_BYTES_MAX, Word;
+    "TurnEntry" "json": 0, crate::workflow::ENTRY_BYTES_MAX, Any;
     "UserWrite" "user": 0, REASON_BYTES_MAX, Line;
     "Write" "key": 0, key::ENTITY_KEY_BYTES_MAX, Key;
     "Write" "service": 1, SERVICE_NAME_BYTES_MAX, Service;

@@ -143,6 +143,25 @@ pub enum BodyOf<R> {
         /// A JSON object.
         params: Bytes,
     },
+    /// A call of a workflow's run, which gets exactly one `Answer`. Only nodes see it.
+    #[doc(hidden)]
+    Ask {
+        token: String,
+        action: String,
+        params: Bytes,
+    },
+    /// The outcome of an `Ask`. Only nodes see it.
+    #[doc(hidden)]
+    Answer { token: String, outcome: Answer },
+}
+
+/// The outcome of a run's call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum Answer {
+    /// With any JSON value.
+    Replied(Bytes),
+    Refused(String),
 }
 
 /// What became of a tentative operation.
@@ -402,10 +421,22 @@ impl Body {
 
     /// A form for display that released clients can decode.
     pub fn for_clients(self) -> Self {
-        if let Self::Reply { reply, .. } = &self {
+        if let Self::Answer {
+            outcome: Answer::Refused(reason),
+            ..
+        } = &self
+        {
+            return Self::named("reply", serde_json::json!({"refused": reason}).to_string().into());
+        }
+        if let Self::Reply { reply, .. }
+        | Self::Answer {
+            outcome: Answer::Replied(reply),
+            ..
+        } = &self
+        {
             return Self::named("reply", [br#"{"reply":"#, &reply[..], b"}"].concat().into());
         }
-        if let Self::Timer { action, params, .. } = self {
+        if let Self::Timer { action, params, .. } | Self::Ask { action, params, .. } = self {
             return Self::Call { action, params };
         }
         let Self::Settlement(message) = &self else { return self };
@@ -476,6 +507,8 @@ impl<R> BodyOf<R> {
                 reason,
                 returned: returned.and_then(map),
             },
+            Self::Ask { token, action, params } => BodyOf::Ask { token, action, params },
+            Self::Answer { token, outcome } => BodyOf::Answer { token, outcome },
             Self::Cancelled { by } => BodyOf::Cancelled { by },
             Self::Settlement(message) => BodyOf::Settlement(message),
             Self::Reply { action, params, reply } => BodyOf::Reply { action, params, reply },
@@ -500,7 +533,7 @@ impl<R> BodyOf<R> {
             Self::Merge { .. } => "merge",
             Self::Delete => "delete",
             Self::Detach { .. } => "detach",
-            Self::Call { action, .. } | Self::Timer { action, .. } => action,
+            Self::Call { action, .. } | Self::Timer { action, .. } | Self::Ask { action, .. } => action,
             Self::Attach { .. } => "attach",
             Self::Leave { .. } => "leave",
             Self::Reserve { .. } => "reserve",
@@ -510,7 +543,7 @@ impl<R> BodyOf<R> {
             Self::Refused { .. } => "refused",
             Self::Cancelled { .. } => "cancelled",
             Self::Settlement(message) => message.summary().0,
-            Self::Reply { .. } => "reply",
+            Self::Reply { .. } | Self::Answer { .. } => "reply",
         }
     }
 
@@ -552,6 +585,11 @@ impl<R> BodyOf<R> {
             Self::Timer {
                 name, action, params, ..
             } => name.len() + action.len() + params.len() + 10,
+            Self::Ask { token, action, params } => token.len() + action.len() + params.len(),
+            Self::Answer { token, outcome } => match outcome {
+                Answer::Replied(reply) => token.len() + reply.len(),
+                Answer::Refused(reason) => token.len() + reason.len(),
+            },
             Self::Delete | Self::Confirm { .. } | Self::Cancel { .. } => 20,
         }
     }
@@ -593,6 +631,8 @@ impl Body {
             | Body::Refused { .. }
             | Body::Cancelled { .. }
             | Body::Reply { .. }
+            | Body::Ask { .. }
+            | Body::Answer { .. }
             | Body::Timer { .. } => bad(
                 Code::BadRequest,
                 format!("`{}` is said by entities themselves and not by hand", self.action()),

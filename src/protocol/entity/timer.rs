@@ -155,7 +155,8 @@ pub fn reason_prefix(name: &str, due_ms: u64) -> String {
 }
 
 /// Checks the name of a timer or a handler.
-pub(crate) fn check_name(name: &str) -> Result<(), WireError> {
+#[doc(hidden)]
+pub fn check_name(name: &str) -> Result<(), WireError> {
     if crate::schema::is_name(name) {
         return Ok(());
     }

@@ -162,6 +162,7 @@ calls! {
     SearchHistory(search): Read, Viewer, Target::Position(search.from.clone()), None, "history";
     Versions { ranges, .. }: Read, Viewer, Target::Position(first_position(ranges)), None, "changes";
     EraseHistory { service, key, id, .. }: Shard, Admin, at(service, key), Some(*id), "admin";
+    SkipTime { .. }: Local, Admin, Target::Any, None, "status";
 }
 
 impl Request {
@@ -354,8 +355,8 @@ fn write_counter(write: &Write) -> &'static str {
         Change::Commit(_) => "commit",
         Change::Reindex { .. } => "reindex",
         Change::Inbox(ref write) => match **write {
-            InboxWrite::Call { .. } | InboxWrite::CallWithDeadline { .. } => "call",
-            InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } => "results",
+            InboxWrite::Call { .. } | InboxWrite::CallWithDeadline { .. } | InboxWrite::ToRun { .. } => "call",
+            InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } | InboxWrite::Turn(_) => "results",
             InboxWrite::Retry(_) | InboxWrite::Skip { .. } | InboxWrite::Clear { .. } | InboxWrite::Cancel { .. } => {
                 "activity"
             }

@@ -15,6 +15,7 @@ use crate::request::{Change, Request};
 use crate::timer::{Timer, check_name};
 use crate::trace::TraceParent;
 use crate::units::SpanRange;
+use crate::workflow::{JournalCursor, JournalPage, Turn, TurnReceipt};
 
 /// Largest data of a message for a handler, in bytes.
 pub const DATA_BYTES_MAX: usize = 256 << 10;
@@ -99,6 +100,10 @@ pub enum InboxWrite {
     },
     /// Refuses a call with [`CANCELLED`], unless it has an outcome. The answer is [`InboxResponse::Call`], with its state afterwards.
     Cancel { request: RequestId },
+    /// A worker's write to a workflow's run. The answer is [`InboxResponse::Turn`]. It is safe to repeat.
+    Turn(Box<Turn>),
+    /// Starts, signals or cancels a run. It is a `Call` that only a workflow takes, and its answer has the reply.
+    ToRun { action: String, data: Bytes },
 }
 
 /// The messages that an operator means. `None` matches all.
@@ -279,6 +284,8 @@ pub enum InboxQuery {
     IsQueued { from: Position, session: u64, number: u64 },
     /// Why this call, or the first message if this is its id, is still queued. Answered with [`InboxResponse::Progress`].
     Progress { request: RequestId },
+    /// A run's entries after this cursor. Answered with [`InboxResponse::Journal`].
+    Journal { after: JournalCursor },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -426,6 +433,9 @@ pub enum InboxResponse {
     },
     /// `None` if the call is not queued.
     Progress(Option<CallProgress>),
+    Turn(TurnReceipt),
+    /// `None` if the entity is no run.
+    Journal(Option<JournalPage>),
 }
 
 impl InboxResponse {
@@ -502,7 +512,9 @@ impl InboxWrite {
     /// The handler and the data, if it is a call.
     pub fn as_call(&self) -> Option<(&str, &Bytes)> {
         match self {
-            Self::Call { handler, data, .. } | Self::CallWithDeadline { handler, data, .. } => Some((handler, data)),
+            Self::Call { handler, data, .. }
+            | Self::CallWithDeadline { handler, data, .. }
+            | Self::ToRun { action: handler, data } => Some((handler, data)),
             _ => None,
         }
     }
@@ -523,13 +535,22 @@ impl InboxWrite {
         }
     }
 
-    /// The commits among its results.
+    /// The turn, if it comes from the worker of a run.
+    pub fn as_turn(&self) -> Option<&Turn> {
+        match self {
+            Self::Turn(turn) => Some(turn),
+            _ => None,
+        }
+    }
+
+    /// The commits among its results, or the effects of its turn.
     pub fn commits(&self) -> impl Iterator<Item = &Commit> {
         let (_, results) = self.as_results().unwrap_or_default();
-        results.iter().filter_map(|result| match &result.outcome {
+        let commits = results.iter().filter_map(|result| match &result.outcome {
             Outcome::Done { commit, .. } => Some(commit),
             _ => None,
-        })
+        });
+        commits.chain(self.as_turn().into_iter().flat_map(Turn::commits))
     }
 
     /// Results pass: [`screen`] turns an invalid one into a failed attempt.

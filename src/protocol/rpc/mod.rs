@@ -16,3 +16,4 @@ pub mod target;
 pub mod trial;
 #[doc(hidden)]
 pub mod v1;
+pub mod workflow;

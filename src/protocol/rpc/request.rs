@@ -597,6 +597,9 @@ pub enum Request {
         resume: Bytes,
         id: RequestId,
     },
+    /// Moves the clocks of a development cluster's only node to its next timer, if the node has nothing else to do.
+    #[doc(hidden)]
+    SkipTime { limit_ms: u64 },
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -763,6 +766,9 @@ pub enum Response {
     /// The answer to a request about retained history.
     #[doc(hidden)]
     Retained(Box<crate::history::wire::HistoryResponse>),
+    /// To `SkipTime`: the milliseconds that were skipped, or what the node is busy with.
+    #[doc(hidden)]
+    Skipped(Result<u64, String>),
 }
 
 /// What a joining host gets.

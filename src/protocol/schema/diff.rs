@@ -27,6 +27,9 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
         let text = format!("{} instead of {}", new.service, old.service);
         say("service".into(), text, Some("it is another service"));
     }
+    if old.workflow().is_some() || new.workflow().is_some() {
+        workflows(old, new, &mut say);
+    }
     let [(old_indexes, old_fields), (new_indexes, new_fields)]: [(Vec<Field>, Vec<Field>); 2] =
         [old, new].map(|schema| {
             schema
@@ -48,7 +51,8 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
         &mut say,
     );
     parts("action", &old.actions, &new.actions, |part| &part.name, &mut say);
-    let [old_handlers, new_handlers] = [old, new].map(|schema| Vec::from_iter(schema.handlers()));
+    let [old_handlers, new_handlers] =
+        [old, new].map(|schema| Vec::from_iter(schema.handlers().filter(|_| schema.workflow().is_none())));
     parts("handler", &old_handlers, &new_handlers, |part| &part.name, &mut say);
     let [old_timers, new_timers] = [old, new].map(|schema| Vec::from_iter(schema.timers()));
     parts("timer", &old_timers, &new_timers, |part| &part.timer.name, &mut say);
@@ -90,6 +94,31 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
         );
     }
     changes
+}
+
+fn workflows(old: &Schema, new: &Schema, say: &mut Say) {
+    let (old, new) = match (old.workflow(), new.workflow()) {
+        (Some(old), Some(new)) => (old, new),
+        (None, _) => return say("workflow".into(), "new".into(), Some("its entities are not runs")),
+        (_, None) => return say("workflow".into(), "gone".into(), Some("open runs never continue")),
+    };
+    if old.keep_ms != new.keep_ms {
+        say("workflow.keep".into(), crate::units::span_text(new.keep_ms), None);
+    }
+    if old.input != new.input {
+        let why = narrows(old.input.as_ref(), new.input.as_ref()).then_some("open runs keep their old input");
+        say("workflow.input".into(), "changed".into(), why);
+    }
+    if old.signals != new.signals {
+        let is_gone = |name: &String| new.signals.as_ref().is_some_and(|names| !names.contains(name));
+        let why = old
+            .signals
+            .iter()
+            .flatten()
+            .any(is_gone)
+            .then_some("open runs may wait for a signal that is gone");
+        say("workflow.signals".into(), "changed".into(), why);
+    }
 }
 
 /// Whether data that fits a handler's `old` parameters may not fit the `new` ones. `None` allows any data.

@@ -38,6 +38,8 @@ pub struct Handler {
     pub trigger: Option<Trigger>,
     /// The schema's `direct_writes`.
     pub(super) direct_writes: bool,
+    /// The schema's `[workflow]`, if this handler stands for it.
+    pub(super) workflow: Option<super::workflow::Workflow>,
 }
 
 // A type has no floating-point number: its bounds are texts.
@@ -84,6 +86,7 @@ impl Handler {
             is_stateless: false,
             trigger: None,
             direct_writes: true,
+            workflow: None,
         }
     }
 
@@ -265,6 +268,9 @@ impl Schema {
             if let Some(first) = first.filter(|first| first.name != *name) {
                 say(place, format!("`{}` already takes this event", first.name));
             }
+        }
+        if let Some(kind) = self.workflow().and_then(|workflow| workflow.input.as_ref()) {
+            super::coherent::check_bounds("workflow.input", kind, say);
         }
         for TimerRule { timer, field } in self.timers() {
             let place = format!("timer.{}", timer.name);

@@ -43,6 +43,8 @@ pub mod rebuild;
 mod source;
 pub mod validate;
 pub mod wanted;
+#[doc(hidden)]
+pub mod workflow;
 
 pub(crate) use coherent::is_name;
 pub use document::{Document, Raw};

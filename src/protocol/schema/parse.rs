@@ -246,7 +246,11 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
     };
     top.table.remove("format");
     let service = top.text_required("service");
-    let mut fields = top.named("fields", |name, inner| read_field(name, inner, 0));
+    let workflow = handlers::read_workflow(&mut top);
+    let mut fields = match workflow {
+        Some(_) => super::workflow::Workflow::fields(),
+        None => top.named("fields", |name, inner| read_field(name, inner, 0)),
+    };
     let children = top.named("child_relation", |field, inner| {
         let (mark, park) = read_refused(inner);
         ChildRelation {
@@ -306,7 +310,7 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
     let actions = top.listed("action", read_action);
     let mut accepts = top.listed("accept", read_accept);
     accepts.extend(top.listed("compensation", procedure::read_compensation));
-    accepts.extend(handlers::read(&mut top));
+    accepts.extend(handlers::read(&mut top, workflow));
     let pools = top.named("pool", |field, _| Pool { field });
     let limits = top.one("limits", |inner| Limits {
         document_bytes: inner.size("document_bytes").unwrap_or(DOCUMENT_BYTES_MAX as u64) as usize,

@@ -77,7 +77,9 @@ impl Schema {
             .actions
             .iter()
             .any(|action| action.on.contains(&ChangeKind::Attach));
-        let own = if self
+        let own = if self.workflow().is_some() {
+            level::WORKFLOWS
+        } else if self
             .handlers()
             .any(|handler| handler.is_stateless || handler.refuses_after_attempts)
         {

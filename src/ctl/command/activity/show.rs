@@ -378,7 +378,9 @@ pub(crate) fn brings(body: &Body) -> String {
         } => format!("msg {session}.{number}: {reason}"),
         Body::Cancelled { by } => format!("taken back by {by}"),
         Body::Reply { reply, .. } => String::from_utf8_lossy(reply).into_owned(),
-        Body::Delete | Body::Settlement(_) | Body::Timer { .. } => String::new(),
+        Body::Delete | Body::Settlement(_) | Body::Timer { .. } | Body::Ask { .. } | Body::Answer { .. } => {
+            String::new()
+        }
     };
     let mut short: String = text.chars().take(BRINGS_CHARS_MAX).collect();
     if short.len() < text.len() {

@@ -21,7 +21,7 @@ use crate::turn::turn;
 use crate::waiting::{Waiter, Waiting};
 use isx_state::command::Command;
 use isx_state::entity::handlers::results::settings;
-use isx_state::entity::handlers::{Inbox, view};
+use isx_state::entity::handlers::{Inbox, view, workflow};
 use isx_state::entity::write::effects::Rules;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
@@ -72,10 +72,15 @@ impl ShardGroup {
             }
             false => view::task(&entity, &puller.pull, &rules, state),
         };
-        let Some(task) = puller.map(read).transpose()?.flatten() else {
+        let Some(mut task) = puller.map(read).transpose()?.flatten() else {
             self.propose_results(entity, shard, front, None);
             return Ok(None);
         };
+        if workflow::is_workflow(&rules)
+            && let Some(page) = workflow::read(&entity, None, self.clock.wall_ms, state)?
+        {
+            task.messages[0].data = page.to_json().into();
+        }
         let (handler, isolates) = (
             settings(&rules, &front.handler),
             puller.is_some_and(|puller| puller.isolates == Some(true)),

@@ -34,6 +34,7 @@ mod lookups;
 mod neighbours;
 mod peers;
 mod periodic;
+mod quiet;
 pub(crate) mod quotas;
 mod reads;
 mod recount;

@@ -141,21 +141,36 @@ impl ShardGroup {
             InboxWrite::Skip { by, .. } | InboxWrite::Clear { by } => principal.name.clone_into(by),
             InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. } => {
                 inbox::screen(results, &mut |commit| {
-                    // Otherwise an unknown receiver is no fault of the handler, and the whole request is refused.
-                    if self.knows_services() {
-                        admit::check_receivers(commit, &self.cluster.map, &self.config)?;
-                    }
-                    admit::check_timers(commit, level, self.clock.wall_ms)?;
-                    self.cluster
-                        .access
-                        .check_result(principal, &write.service, commit, &self.cluster.map)
+                    self.check_result(principal, &write.service, commit, level)
                 })
+            }
+            InboxWrite::Turn(turn) => {
+                turn.screen(&mut |commit| self.check_result(principal, &write.service, commit, level))
             }
             InboxWrite::Call { .. }
             | InboxWrite::CallWithDeadline { .. }
             | InboxWrite::Cancel { .. }
+            | InboxWrite::ToRun { .. }
             | InboxWrite::Retry(_) => {}
         }
+    }
+
+    /// Checks what a worker's commit needs of the cluster.
+    fn check_result(
+        &mut self,
+        principal: &Principal,
+        service: &str,
+        commit: &isx_protocol::commit::Commit,
+        level: u32,
+    ) -> Result<(), WireError> {
+        // Otherwise an unknown receiver is no fault of the handler, and the whole request is refused.
+        if self.knows_services() {
+            admit::check_receivers(commit, &self.cluster.map, &self.config)?;
+        }
+        admit::check_timers(commit, level, self.clock.wall_ms)?;
+        self.cluster
+            .access
+            .check_result(principal, service, commit, &self.cluster.map)
     }
 
     /// Checks the caller's role and the access list.

@@ -278,7 +278,11 @@ impl ShardGroup {
 
     /// Takes in what an entry has done to inboxes.
     pub(super) fn learn_inboxes(&mut self, replica: &Replica, news: News) {
-        if news.headers.is_empty() || !replica.is_leader() {
+        if !replica.is_leader() {
+            return;
+        }
+        self.handlers.outcomes.extend(news.replies);
+        if news.headers.is_empty() {
             return;
         }
         let (handlers, shard) = (&mut self.handlers, replica.shard.id);
@@ -304,7 +308,6 @@ impl ShardGroup {
                 run,
             );
         }
-        handlers.outcomes.extend(news.replies);
     }
 
     /// The caller that waits for the outcome of this command, if the command has queued its call.

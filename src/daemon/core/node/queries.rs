@@ -258,6 +258,12 @@ impl Node {
         self.group.handler_stats()
     }
 
+    /// How far the clocks can move, up to `limit`, before a timer is due. `Err` says what is under way.
+    #[doc(hidden)]
+    pub fn quiet_for(&self, limit: Span, clock: isx_state::time::Clock) -> Result<Span, String> {
+        self.group.quiet_for(limit, clock)
+    }
+
     /// Everything that waits on this node, with its reason. It looks at each replica once.
     pub fn reasons(&self) -> Reasons {
         let mut reasons = self.group.reasons();

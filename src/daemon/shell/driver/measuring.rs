@@ -361,7 +361,10 @@ fn verb_of(request: &Request) -> &'static str {
         Request::Inbox { query, .. } => match query {
             InboxQuery::Reply { .. } => "reply",
             InboxQuery::Extend { .. } => "extend",
-            InboxQuery::Show { .. } | InboxQuery::IsQueued { .. } | InboxQuery::Progress { .. } => request.counter(),
+            InboxQuery::Show { .. }
+            | InboxQuery::IsQueued { .. }
+            | InboxQuery::Progress { .. }
+            | InboxQuery::Journal { .. } => request.counter(),
         },
         _ => request.counter(),
     }

@@ -4,7 +4,10 @@ use crate::shell::StopReason;
 use crate::shell::peers::snapshots;
 use isx_core::input::Input;
 use isx_core::time::Clock;
+use isx_core::time::Span;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::member::is_same_address;
+use isx_protocol::request::Response;
 use isx_protocol::shard_map::Membership;
 
 /// Peers connect and record a new address within this time after a start.
@@ -69,6 +72,32 @@ impl Driver {
             self.learn_members();
             self.shared.peers.want(&self.shared, self.node.wanted_peers());
         }
+    }
+
+    /// The answer to `Request::SkipTime`. With a second node or lane, a jump of one clock would break leases.
+    pub(super) fn skip_time(&mut self, limit_ms: u64, clock: Clock) -> Response {
+        /// Beyond this, the node would renew even a certificate of the longest life, with a start that its clients have not reached.
+        const AHEAD_MS_MAX: u64 = 6 * 366 * 86_400_000;
+        let refuse = |text: String| Response::Error(WireError::new(Code::NotAccepted, text));
+        if !self.faults.is_configured() || self.node.map().nodes.len() != 1 || self.shared.lanes.threads() > 1 {
+            return refuse("time can be skipped only on a development cluster with one node and one lane".to_owned());
+        }
+        if self.faults.now.clock_ahead_ms.unsigned_abs().saturating_add(limit_ms) > AHEAD_MS_MAX {
+            return refuse("a cluster can skip six years in all".to_owned());
+        }
+        // An earlier skip in this round has made the round's clock outdated.
+        let is_current = crate::shell::os::clock::now_ms().abs_diff(clock.wall_ms) < 1_000;
+        let quiet = match is_current && self.node.next_deadline() > clock.now {
+            true => self.node.quiet_for(Span::millis(limit_ms), clock),
+            false => Err("the node is busy".to_owned()),
+        };
+        let quiet = quiet.map(Span::as_millis);
+        if let Ok(ms @ 1..) = quiet
+            && let Err(error) = self.faults.skip(ms)
+        {
+            return refuse(format!("cannot write the file of `dev.faults`: {error}"));
+        }
+        Response::Skipped(quiet)
     }
 
     pub(super) fn learn_faults(&mut self, clock: Clock) {

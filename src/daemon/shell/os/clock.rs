@@ -1,5 +1,5 @@
 //! The clocks that the core is told.
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -24,7 +24,7 @@ pub(in crate::shell) fn monotonic() -> Time {
         return clock.now;
     }
     let boot = clock_gettime(ClockId::Boottime);
-    Time((boot.tv_sec as u64).saturating_mul(1_000_000_000) + boot.tv_nsec as u64)
+    Time((boot.tv_sec as u64).saturating_mul(1_000_000_000) + boot.tv_nsec as u64 + SKIPPED_NS.load(Ordering::Relaxed))
 }
 
 /// The wall clock. Unit: ms since 1970.
@@ -40,4 +40,12 @@ static AHEAD_MS: AtomicI64 = AtomicI64::new(0);
 /// A fault for local clusters: this process reads its wall clock so much ahead. Unit: ms.
 pub(in crate::shell) fn set_ahead(ms: i64) {
     AHEAD_MS.store(ms, Ordering::Relaxed);
+}
+
+/// See [`skip`].
+static SKIPPED_NS: AtomicU64 = AtomicU64::new(0);
+
+/// For a development cluster: moves the monotonic clock ahead, as if the machine had slept.
+pub(in crate::shell) fn skip(span: isx_core::time::Span) {
+    SKIPPED_NS.fetch_add(span.0, Ordering::Relaxed);
 }

@@ -1,7 +1,7 @@
 //! Applies a client's write, or a worker's results.
 use super::Applier;
 use crate::entity::document::subject::Subject;
-use crate::entity::handlers::results;
+use crate::entity::handlers::{results, workflow};
 use crate::entity::write::context::Delta;
 use crate::entity::write::machine;
 use crate::marks::{Mark, reached};
@@ -70,6 +70,14 @@ impl Applier<'_, '_, '_> {
             self.record(delta);
             return Ok(answer.into());
         }
+        if let Change::Inbox(change) = &write.change
+            && let Some(turn) = change.as_turn()
+        {
+            let rules = self.judge()?;
+            let receipt = workflow::turn::apply(position, turn, context, &rules, self.rows, &mut delta)?;
+            self.record(delta);
+            return Ok(receipt.map_or_else(Response::Error, |receipt| InboxResponse::Turn(receipt).into()));
+        }
         let is_numbered = !has_chosen_id || self.shard.level() >= level::MARKED_CLIENTS && has_marked_client(write.id);
         if is_numbered && self.shard.clients.has_answer(write.id) {
             reached(Mark::LateCopy);
@@ -101,7 +109,8 @@ impl Applier<'_, '_, '_> {
         )?;
         delta.spans.end(outcome.is_ok());
         let is_call = matches!(&write.change, Change::Inbox(change) if change.as_call().is_some());
-        let has_queued = is_call && outcome.is_ok() && !delta.inboxes.headers.is_empty();
+        let has_queued =
+            is_call && outcome.is_ok() && !delta.inboxes.headers.is_empty() && !workflow::is_workflow(&rules);
         self.record(delta);
         if has_queued {
             return Ok(InboxResponse::Call(CallState::Queued).into());

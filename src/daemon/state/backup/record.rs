@@ -21,6 +21,7 @@ use isx_protocol::trace::TraceParent;
 
 use super::json;
 use crate::entity::document::head::{Expiry, Head, Remembered, SchemaMark};
+use crate::entity::handlers::workflow::{self, journal};
 use crate::entity::handlers::{self as queue, Backlog, Header, Kind, Queued};
 use crate::entity::messages::broadcast::{self, Broadcast};
 use crate::entity::messages::index_updates::{self, PairRow, Pending};
@@ -177,6 +178,15 @@ pub enum Data {
         state: Partner,
         pending: Pending,
     },
+    /// Only a cluster at feature level 3 has the rows of workflows.
+    Run(workflow::Record),
+    RunEntry {
+        number: u64,
+        entry: journal::Entry,
+    },
+    RunSweep {
+        due_ms: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -292,6 +302,7 @@ impl Record {
                 state.acked < state.next.saturating_sub(1) && !state.closing && index_updates::is_entry(to)
             }
             Data::Inbox(header) => header.first <= header.next && header.next.max(header.set_aside) < 1 << 62,
+            Data::Run(record) => record.journal.is_valid(),
             // Higher first bytes mark traces and shared bodies.
             Data::Message { depth, .. } => *depth < 0x80,
             _ => true,
@@ -307,6 +318,7 @@ impl Record {
     pub fn level(&self) -> u32 {
         let of_body = |body: &Body| match body {
             Body::Timer { .. } => level::PARKED_REFUSALS,
+            Body::Ask { .. } | Body::Answer { .. } => level::WORKFLOWS,
             Body::Refused {
                 returned: Some(returned),
                 ..
@@ -315,9 +327,11 @@ impl Record {
         };
         match &self.data {
             Data::IndexUpdate { .. } => level::INDEX_UPDATES,
+            Data::Run(_) | Data::RunEntry { .. } | Data::RunSweep { .. } => level::WORKFLOWS,
             Data::CallDeadline { .. } | Data::NumberedCall { .. } => level::CALL_CONTROL,
             Data::InboxMessage { queued, .. } => match &queued.kind {
                 Kind::FirstCall => level::UNMARKED_CALLS,
+                Kind::Asked(_) => level::WORKFLOWS,
                 Kind::CallWithDeadline | Kind::Cancelled => level::CALL_CONTROL,
                 Kind::Declarative(letter) => of_body(&letter.body),
                 Kind::Handled { .. } | Kind::Callback => level::BACKUPS,
@@ -470,6 +484,9 @@ impl Record {
                 timer::timer_row(at, &timer::of_name(&name, by_wall_clock)),
                 encode(&due_ms),
             ),
+            Data::Run(record) => (workflow::record_row(at), encode(&record)),
+            Data::RunEntry { number, entry } => (journal::entry_row(at, number), encode(&entry)),
+            Data::RunSweep { due_ms } => (timer::timer_row(at, &timer::of_journal()), encode(&due_ms)),
             Data::CallDeadline { id, due_ms } => (timer::timer_row(at, &timer::of_call(id)), encode(&due_ms)),
             Data::Timer { reservation, due_ms } => {
                 let purpose = reservation.map_or_else(timer::of_entity, |(requester, number)| {

@@ -8,7 +8,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::key::{Position, split_partner_rest};
 
 use super::record::{Data, MessageBody};
-use crate::entity::handlers::{self as queue, Header};
+use crate::entity::handlers::{self as queue, Header, workflow};
 use crate::entity::messages::broadcast;
 use crate::entity::messages::index_updates::PairRow;
 use crate::entity::messages::message;
@@ -120,6 +120,11 @@ pub(crate) fn queued(rest: &Bytes, value: &Bytes) -> Option<Data> {
         }
         queue::SENDER => partner(&rest, value).map(|(from, _, backlog)| Data::QueuedFrom { from, backlog })?,
         schedule::TIMERS => Data::NamedTimers(decode(value)?),
+        workflow::RECORD => Data::Run(decode(value)?),
+        workflow::journal::ENTRY => Data::RunEntry {
+            number: number(&rest)?,
+            entry: decode(value)?,
+        },
         _ => return None,
     })
 }
@@ -203,6 +208,9 @@ pub(crate) fn due(rest: &Bytes, value: &Bytes) -> Option<Data> {
     }
     if let Some(id) = timer::call(rest) {
         return Some(Data::CallDeadline { id, due_ms });
+    }
+    if *rest == timer::of_journal() {
+        return Some(Data::RunSweep { due_ms });
     }
     if *rest == timer::of_broadcast() {
         return Some(Data::BroadcastTimer { due_ms });

@@ -2,7 +2,7 @@
 use serde_json::{Value, json};
 
 use crate::entity::messages::message::Letter;
-use isx_protocol::activity::{ActivityAction, Body, REASON_BYTES_MAX};
+use isx_protocol::activity::{ActivityAction, Answer, Body, REASON_BYTES_MAX};
 use isx_protocol::commit::{Commit, Part};
 use isx_protocol::history::{Event, EventOutcome, EventSource, Excerpt, SENT_MAX, TimerChange};
 use isx_protocol::inbox::{InboxMessage, Origin};
@@ -123,7 +123,16 @@ pub(crate) fn data_of(body: &Body) -> Option<Excerpt> {
         | Body::Merge { patch: json }
         | Body::Call { params: json, .. }
         | Body::Timer { params: json, .. }
+        | Body::Ask { params: json, .. }
+        | Body::Answer {
+            outcome: Answer::Replied(json),
+            ..
+        }
         | Body::Reply { reply: json, .. } => return Some(Excerpt::of(json)),
+        Body::Answer {
+            outcome: Answer::Refused(reason),
+            ..
+        } => json!({"reason": reason}),
         Body::Delete | Body::Attach { .. } | Body::Leave { .. } => return None,
         Body::Detach { field } => json!({"field": field}),
         Body::Reserve {

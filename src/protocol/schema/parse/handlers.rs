@@ -1,17 +1,19 @@
-//! Reads `[handler.NAME]`, `[timer.NAME]`, `direct_writes` and `drop_refused`.
-use super::{Reader, read_field};
+//! Reads `[handler.NAME]`, `[timer.NAME]`, `[workflow]`, `direct_writes` and `drop_refused`.
+use super::{Reader, read_field, read_type};
 use crate::inbox::HandlerName;
 use crate::schema::handler::{Handler, TimerRule, Trigger};
 use crate::schema::source::Value;
+use crate::schema::workflow::Workflow;
 use crate::schema::{Accept, FieldType, Taken};
-use crate::timer::{Schedule, Timer};
-use crate::units::{SpanRange, millis};
+use crate::timer::{Schedule, Timer, check_name};
+use crate::units::{ENTITY_TTL, SpanRange, millis};
 
 const TIMEOUT: SpanRange = SpanRange::new(100, 24 * 3_600_000);
 const BACKOFF: SpanRange = SpanRange::new(1, 24 * 3_600_000);
+const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
 /// They are kept among the accepts, because a released `Schema` cannot gain a field.
-pub(super) fn read(top: &mut Reader) -> Vec<Accept> {
+pub(super) fn read(top: &mut Reader, workflow: Option<Workflow>) -> Vec<Accept> {
     let direct_writes = flag_or_true(top, "direct_writes");
     let mut all = top.named("handler", |name, inner| {
         Taken::Handler(Box::new(Handler {
@@ -22,6 +24,7 @@ pub(super) fn read(top: &mut Reader) -> Vec<Accept> {
     if all.is_empty() && !direct_writes {
         top.problem("direct_writes", "a service without direct writes needs a handler");
     }
+    all.extend(workflow.map(|workflow| Taken::Handler(Box::new(workflow.into_handler()))));
     all.extend(top.named("timer", |name, inner| Taken::Timer(Box::new(read_timer(&name, inner)))));
     all.extend(dropped_refusals(top).map(Taken::DroppedRefusals));
     let accept = |what| Accept {
@@ -33,6 +36,29 @@ pub(super) fn read(top: &mut Reader) -> Vec<Accept> {
         copy: Vec::new(),
     };
     all.into_iter().map(accept).collect()
+}
+
+/// Reads `[workflow]`, and refuses the tables that cannot stand beside it.
+pub(super) fn read_workflow(top: &mut Reader) -> Option<Workflow> {
+    let workflow = top.one("workflow", |inner| {
+        let signals = inner.texts("signals");
+        for error in signals.iter().flatten().filter_map(|name| check_name(name).err()) {
+            inner.problem("signals", error.text);
+        }
+        Workflow {
+            keep_ms: span(inner, "keep", ENTITY_TTL).unwrap_or(KEEP_MS),
+            input: inner.one("input", |input| read_type(input, 1)),
+            signals,
+        }
+    })?;
+    for key in Vec::from_iter(top.table.keys().filter(|key| *key != "drop_refused").cloned()) {
+        top.table.remove(&key);
+        top.problem(
+            &key,
+            "a workflow's schema has only `service`, `workflow` and `drop_refused`",
+        );
+    }
+    Some(workflow)
 }
 
 fn dropped_refusals(top: &mut Reader) -> Option<Vec<String>> {

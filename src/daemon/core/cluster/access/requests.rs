@@ -101,7 +101,7 @@ fn check_write(scope: &UserScope, write: &Write) -> Checked {
         Change::Send { to, .. } => to.iter().try_for_each(|to| entity(scope, to)),
         Change::Commit(commit) => check_commit(scope, commit),
         // Only a worker, which has all of the service, may claim that a message is handled.
-        Change::Inbox(change) if change.as_results().is_some() => {
+        Change::Inbox(change) if change.as_results().is_some() || change.as_turn().is_some() => {
             whole(scope, &write.service)?;
             change.commits().try_for_each(|commit| check_commit(scope, commit))
         }

@@ -482,6 +482,29 @@ impl Index {
         Ok(())
     }
 
+    /// How long it is until a backoff ends, up to `limit`. `Err` names a message that waits, runs, or fails beyond the limit.
+    pub(crate) fn quiet_for(&self, limit: Span, now: Time) -> Result<Span, String> {
+        if self.is_counting() {
+            return Err("a shard is counting its inboxes".to_owned());
+        }
+        let waits = |(name, queue): (&HandlerName, &Queue)| {
+            let (_, entity) = queue.ready.keys().next()?;
+            Some(format!("{entity} waits for a worker of {name}"))
+        };
+        self.queues.iter().find_map(waits).map_or(Ok(()), Err)?;
+        let mut quiet = limit;
+        for (entity, hold) in &self.holds {
+            let (name, left) = (name_of(entity, &hold.front.handler), hold.until.since(now));
+            match self.queues.get(&name).and_then(|queue| queue.last_error.as_ref()) {
+                _ if hold.holder != Holder::Leader => return Err(format!("{name} is running for {entity}")),
+                _ if limit.as_millis() > 0 && left.as_millis() > 0 => quiet = quiet.min(left),
+                Some((_, error)) => return Err(format!("{name} has failed for {entity}: {}", error.text)),
+                None => return Err(format!("{entity} waits for its shard")),
+            }
+        }
+        Ok(quiet)
+    }
+
     /// The figures of each handler that has had messages here, and of those in `pulled`, which have a worker.
     pub(crate) fn stats<'a>(&self, pulled: impl Iterator<Item = &'a HandlerName>) -> Vec<HandlerStats> {
         let mut all = Vec::from_iter(pulled.map(|name| HandlerStats {

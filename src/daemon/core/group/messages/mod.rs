@@ -94,6 +94,23 @@ impl Messages {
         Some(sender.is_at_rest() && sender.timers.is_empty())
     }
 
+    /// How long it is until the shard's next timer. `Err` names a message that is under way, or a timer that is due.
+    pub(crate) fn quiet_for(&self, replica: &Replica, clock: Clock) -> Result<Option<Span>, String> {
+        let shard = replica.shard.id;
+        let Some(sender) = self.senders.get(&shard) else {
+            return Ok(None);
+        };
+        let mut travelling = sender.by_pair().filter(|(_, known)| known.partner.held.is_none());
+        if let Some(((from, to), _)) = travelling.find(|(_, known)| known.partner.outstanding() > 0) {
+            return Err(format!("a message from {from} to {to} is under way"));
+        }
+        match sender.timers.first_due_in(replica, clock) {
+            _ if !sender.unread.is_empty() => Err(format!("shard {shard} is reading its messages and timers")),
+            Some(Span(0)) => Err(format!("a timer of shard {shard} is due")),
+            left => Ok(left),
+        }
+    }
+
     /// Messages that the shard's entities have outstanding, and what they keep in rows of messages (unit: bytes), as its leader
     /// knows.
     pub(crate) fn outstanding(&self, shard: ShardId) -> (u64, u64) {

@@ -194,6 +194,18 @@ impl Timers {
         self.must_book
     }
 
+    /// How long it is until the first timer is due.
+    pub(super) fn first_due_in(&self, replica: &Replica, clock: Clock) -> Option<Span> {
+        let lists = [
+            (&self.by_shard, replica.clock_now(clock.now).0),
+            (&self.by_wall, clock.wall_ms),
+        ];
+        let left = lists
+            .iter()
+            .filter_map(|(list, now_ms)| Some(list.first()?.saturating_sub(*now_ms)));
+        left.min().map(|ms| Span::millis(ms.min(TIMER_FAR_MS)))
+    }
+
     /// When to look again.
     pub(super) fn alarm(&self) -> Option<Time> {
         self.alarm

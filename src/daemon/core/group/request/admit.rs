@@ -208,7 +208,10 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             match query {
                 InboxQuery::Reply { wait_ms, .. } => *wait_ms = (*wait_ms).min(inbox::WAIT_MS_MAX),
                 InboxQuery::Show { limit } => *limit = (*limit).min(inbox::LIST_MAX),
-                InboxQuery::Extend { .. } | InboxQuery::IsQueued { .. } | InboxQuery::Progress { .. } => {}
+                InboxQuery::Extend { .. }
+                | InboxQuery::IsQueued { .. }
+                | InboxQuery::Progress { .. }
+                | InboxQuery::Journal { .. } => {}
             }
             services.check_entity(service, key)
         }

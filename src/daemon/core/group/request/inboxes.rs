@@ -4,7 +4,7 @@ use isx_protocol::key::{Position, work_start};
 use isx_protocol::timer::Schedule;
 
 use super::serve::Reader;
-use isx_state::entity::handlers::{Inbox, view};
+use isx_state::entity::handlers::{Inbox, view, workflow};
 use isx_state::entity::messages::message::read_row;
 use isx_state::entity::timers::schedule::{self, Stage};
 use isx_state::entity::timers::timer::timer_row;
@@ -18,6 +18,9 @@ impl Reader<'_> {
             }
             InboxQuery::Extend { .. } => InboxResponse::Flag(false),
             InboxQuery::Progress { .. } => InboxResponse::Progress(None),
+            InboxQuery::Journal { after } => {
+                InboxResponse::Journal(workflow::read(entity, Some(*after), self.clock.wall_ms, self.rows)?)
+            }
             &InboxQuery::IsQueued {
                 ref from,
                 session,

@@ -65,7 +65,11 @@ pub(crate) fn arrive(
     };
     let mut inbox = Inbox::load(&subject.position, state)?;
     let (data, kind) = match &letter.body {
-        Body::Call { action, params } if let Some(handler) = schema.handler(action) => {
+        // A run takes its messages at once.
+        _ if schema.workflow().is_some() => return Ok(Arrival::Apply),
+        Body::Call { action, params } | Body::Ask { action, params, .. }
+            if let Some(handler) = schema.handler(action) =>
+        {
             let service = sender.map(|from| from.parts().0);
             if let Some(service) = service.filter(|service| !handler.takes_from(service)) {
                 let text = format!("{}.{action} takes no messages from {service}", schema.service);
@@ -74,12 +78,13 @@ pub(crate) fn arrive(
             if let Err(error) = check(handler, params, subject, &inbox) {
                 return Ok(Arrival::Refused(error));
             }
-            (
-                params.clone(),
-                Kind::Handled {
+            let kind = match &letter.body {
+                Body::Ask { token, .. } => Kind::Asked(token.clone()),
+                _ => Kind::Handled {
                     returns: letter.returns,
                 },
-            )
+            };
+            (params.clone(), kind)
         }
         // Its callback joins the end of the queue, which keeps the order.
         body if sender.is_some_and(|from| callback_for(from, body, schema).is_some()) => {
@@ -119,7 +124,12 @@ fn must_wait(
     }
     let changes = matches!(
         body,
-        Body::Put { .. } | Body::Merge { .. } | Body::Delete | Body::Detach { .. } | Body::Call { .. }
+        Body::Put { .. }
+            | Body::Merge { .. }
+            | Body::Delete
+            | Body::Detach { .. }
+            | Body::Call { .. }
+            | Body::Ask { .. }
     );
     if changes && inbox.header.exclusive_until_ms > context.shard_time_ms {
         return Ok(true);
@@ -164,13 +174,20 @@ fn callback_for<'s>(from: &Position, body: &Body, schema: &'s Schema) -> Option<
             returned: Some(_),
             ..
         } if *code != NO_EFFECT => (Trigger::Refusal(service(), action.clone()), None),
-        Body::Decided { operation, .. }
-        | Body::Settlement(Settlement::Confirmed { operation, .. } | Settlement::Refunded { operation, .. }) => {
-            (Trigger::Reservation, Some(*operation))
-        }
-        _ => return None,
+        _ => (Trigger::Reservation, Some(answered_reservation(body)?)),
     };
     Some((schema.callback(&trigger)?, reservation))
+}
+
+/// The reservation that this message of a holder is about.
+pub(super) fn answered_reservation(body: &Body) -> Option<u64> {
+    match body {
+        Body::Decided { operation, .. }
+        | Body::Settlement(Settlement::Confirmed { operation, .. } | Settlement::Refunded { operation, .. }) => {
+            Some(*operation)
+        }
+        _ => None,
+    }
 }
 
 /// Queues the callback for a reply, a refusal or a holder's decision that has just been applied. Returns whether there is one.
@@ -274,6 +291,14 @@ pub(crate) fn check_direct(change: &Change, rules: &dyn Rules) -> Result<(), Sto
         .schema()
         .filter(|schema| is_direct(change) && !schema.allows_direct_writes())
     {
+        Some(schema) if schema.workflow().is_some() && change.deletes() => Ok(()),
+        Some(schema) if schema.workflow().is_some() => refuse(
+            Code::NotAccepted,
+            format!(
+                "{} is a workflow; start, signal, cancel or delete its runs",
+                schema.service
+            ),
+        ),
         Some(schema) => refuse(
             Code::NotAccepted,
             format!(

@@ -13,6 +13,7 @@ pub(crate) mod cancel;
 pub mod operate;
 pub mod results;
 pub mod view;
+pub mod workflow;
 
 use bytes::Bytes;
 use isx_protocol::codec;
@@ -76,6 +77,8 @@ pub enum Kind {
     Cancelled,
     /// A client's call that found the inbox empty. It has no mark, because it is always message 0 and the front.
     FirstCall,
+    /// The call of a workflow's run, with the token for its answer.
+    Asked(String),
 }
 
 /// The messages of one sender that are in the queue.

@@ -4,7 +4,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CANCELLED, InboxMessage, InboxWrite, LIST_MAX, Selection};
 
 use super::results::Handling;
-use super::{Inbox, Queued, arrival, cancel, view};
+use super::{Inbox, Queued, arrival, cancel, view, workflow};
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Stop, refuse};
@@ -21,6 +21,16 @@ pub(crate) fn apply(
     delta: &mut Delta,
 ) -> Result<(), Stop> {
     let (selection, skipped_by) = match write {
+        _ if let Some((action, data)) = write.as_call().filter(|_| workflow::is_workflow(rules)) => {
+            let mut handling = Handling {
+                subject,
+                context,
+                rules,
+                state,
+                delta,
+            };
+            return handling.call_run(request, action, data);
+        }
         InboxWrite::Call { handler, data, .. } => {
             return arrival::call(subject, (request, handler, data, None), context, rules, state, delta);
         }
@@ -33,6 +43,12 @@ pub(crate) fn apply(
             let call = (request, handler.as_str(), data, Some(*deadline_ms));
             return arrival::call(subject, call, context, rules, state, delta);
         }
+        InboxWrite::ToRun { .. } => {
+            return refuse(
+                Code::NotAccepted,
+                format!("{} is not a workflow", subject.position.parts().0),
+            );
+        }
         InboxWrite::Cancel { request } => {
             return Ok(cancel::apply(
                 subject,
@@ -43,7 +59,7 @@ pub(crate) fn apply(
                 delta,
             )?);
         }
-        InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } => {
+        InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } | InboxWrite::Turn(_) => {
             return refuse(Code::BadRequest, "results have no dry run");
         }
         InboxWrite::Retry(selection) => (selection, None),

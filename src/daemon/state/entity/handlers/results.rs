@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use isx_protocol::activity::Body;
+use isx_protocol::activity::{Answer, Body};
 use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::commit::{Commit, Part};
@@ -18,9 +18,9 @@ use isx_protocol::level;
 use isx_protocol::schema::Document;
 use isx_protocol::schema::handler::{Handler, Trigger};
 
-use super::{CALL, Inbox, Kind, Queued, Run, arrival, cancel, row};
+use super::{CALL, Inbox, Kind, Queued, Run, arrival, cancel, row, workflow};
 use crate::entity::document::subject::Subject;
-use crate::entity::messages::message::{Outgoing, Parked};
+use crate::entity::messages::message::{Letter, Outgoing, Parked};
 use crate::entity::messages::{inbox, outbox};
 use crate::entity::timers::{messages, timer};
 use crate::entity::write::context::{Context, Delta};
@@ -38,12 +38,12 @@ const CONFLICTS_MAX: u32 = 2;
 const ADVANCE_MAX: usize = 256;
 
 /// An entity whose inbox is being worked on.
-pub(super) struct Handling<'a> {
-    pub(super) subject: &'a mut Subject,
-    pub(super) context: Context,
-    pub(super) rules: &'a dyn Rules,
-    pub(super) state: &'a mut dyn State,
-    pub(super) delta: &'a mut Delta,
+pub(crate) struct Handling<'a> {
+    pub(crate) subject: &'a mut Subject,
+    pub(crate) context: Context,
+    pub(crate) rules: &'a dyn Rules,
+    pub(crate) state: &'a mut dyn State,
+    pub(crate) delta: &'a mut Delta,
 }
 
 /// Commits results in order, until one does not fit the inbox or fails. Without results it only advances the inbox.
@@ -159,6 +159,10 @@ impl Handling<'_> {
             self.delta.spans.begin_handler(&self.subject.position, &front.message);
             let (failure, may_park) = match &result.outcome {
                 Outcome::Failed(why) => (Some(why.clone()), true),
+                _ if workflow::is_workflow(self.rules) => (
+                    Some("invalid result: a run takes turns, and no results".to_owned()),
+                    true,
+                ),
                 Outcome::Refused(reason) => {
                     self.refuse(&front, Code::NotAccepted, reason)?;
                     (None, true)
@@ -249,6 +253,11 @@ impl Handling<'_> {
                 };
                 inbox::answer(self.subject, answer, 0, self.context, self.state, self.delta)?;
             }
+            (Origin::Message { from, .. }, Kind::Asked(token)) => {
+                let reply = Answer::Replied(reply.clone().unwrap_or(Bytes::from_static(b"null")));
+                let caller = (from.clone(), token.clone());
+                workflow::send_answer(self.subject, caller, reply, self.context, self.state, self.delta)?;
+            }
             _ => self.end_call(
                 front,
                 CallState::Replied {
@@ -288,8 +297,22 @@ impl Handling<'_> {
         let event = self.attempt(queued, || events::refusal(reason))?;
         self.record(event);
         self.end_call(queued, CallState::Refused(reason.to_owned()));
+        if let (
+            Origin::Message { from, .. },
+            Kind::Asked(token)
+            | Kind::Declarative(Letter {
+                body: Body::Ask { token, .. },
+                ..
+            }),
+        ) = (&message.origin, &queued.kind)
+        {
+            let (caller, refusal) = ((from.clone(), token.clone()), Answer::Refused(reason_text(reason)));
+            return workflow::send_answer(self.subject, caller, refusal, self.context, self.state, self.delta);
+        }
         let returned = match &queued.kind {
-            Kind::Callback | Kind::CallWithDeadline | Kind::FirstCall | Kind::Cancelled => return Ok(()),
+            Kind::Callback | Kind::CallWithDeadline | Kind::FirstCall | Kind::Cancelled | Kind::Asked(_) => {
+                return Ok(());
+            }
             Kind::Handled { returns } => {
                 (*returns || always_returns).then(|| Body::named(&message.handler, message.data.clone()))
             }
@@ -480,6 +503,9 @@ impl Handling<'_> {
             inbox = Inbox::load(&self.subject.position, self.state)?;
         }
         inbox.store(self.context, self.state, self.delta);
-        Ok(())
+        match workflow::is_workflow(self.rules) {
+            true => self.follow_inbox(),
+            false => Ok(()),
+        }
     }
 }

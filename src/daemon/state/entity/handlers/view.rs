@@ -9,7 +9,7 @@ use isx_protocol::key::{Position, RowKind, split_row_key, work_start};
 use isx_protocol::request::LIST_BYTES_MAX;
 
 use super::results::{needs_worker, settings};
-use super::{Backlog, Header, Inbox, PARKED, Queued, backlog_row, row};
+use super::{Backlog, Header, Inbox, PARKED, Queued, backlog_row, row, workflow};
 use crate::entity::document::subject::Subject;
 use crate::entity::messages::message::read_row;
 use crate::entity::write::effects::Rules;
@@ -90,6 +90,9 @@ pub(super) fn outcome(
 
 /// What became of a call. `now_ms` is the shard's clock for the entity.
 pub fn call(entity: &Position, request: RequestId, now_ms: u64, state: &dyn State) -> Result<CallState, StateError> {
+    if let Some(outcome) = workflow::outcome_call(entity, request, state)? {
+        return Ok(outcome);
+    }
     if Inbox::load(entity, state)?.mark(request, state)?.is_some() {
         return Ok(CallState::Queued);
     }

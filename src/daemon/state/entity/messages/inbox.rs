@@ -10,6 +10,8 @@ use super::refusals;
 use super::tickets::{Tickets, screen};
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers::arrival::{self, Arrival};
+use crate::entity::handlers::results::Handling;
+use crate::entity::handlers::workflow;
 use crate::entity::pools::settlement;
 use crate::entity::pools::tentative;
 use crate::entity::schemas::schema;
@@ -21,7 +23,7 @@ use crate::history::{events, recorder};
 use crate::knobs;
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
-use isx_protocol::activity::{Body, REASON_BYTES_MAX, Rejection, Returned};
+use isx_protocol::activity::{Answer, Body, REASON_BYTES_MAX, Rejection, Returned};
 use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -114,7 +116,12 @@ pub fn adds_work(parcel: &Parcel) -> bool {
     let Content::Letters { letters, .. } = &parcel.content else {
         return puts_entry(parcel);
     };
-    let is_new_work = |letter: Letter| matches!(letter.body, Body::Put { .. } | Body::Merge { .. } | Body::Call { .. });
+    let is_new_work = |letter: Letter| {
+        matches!(
+            letter.body,
+            Body::Put { .. } | Body::Merge { .. } | Body::Call { .. } | Body::Ask { .. }
+        )
+    };
     let mut letters = letters
         .iter()
         .flat_map(|letter| codec::decode::<Letter>(split_trace(letter).1));
@@ -258,6 +265,7 @@ fn may_cause(letter: &Letter) -> bool {
         | Body::Detach { .. }
         | Body::Call { .. }
         | Body::Timer { .. }
+        | Body::Ask { .. }
         | Body::Attach { .. }
         | Body::Reserve { .. } => true,
         Body::Leave { .. }
@@ -265,6 +273,7 @@ fn may_cause(letter: &Letter) -> bool {
         | Body::Cancel { .. }
         | Body::Decided { .. }
         | Body::Reply { .. }
+        | Body::Answer { .. }
         | Body::Settlement(_)
         | Body::Refused { .. }
         | Body::Cancelled { .. } => false,
@@ -317,7 +326,7 @@ fn take(
     subject: &mut Subject,
     parcel: &Parcel,
     number: u64,
-    (sender, letter, arrival): (&Origin, Option<Letter>, Arrival),
+    (sender, letter, mut arrival): (&Origin, Option<Letter>, Arrival),
     context: Context,
     rules: &dyn Rules,
     state: &mut dyn State,
@@ -342,6 +351,22 @@ fn take(
     if matches!(arrival, Arrival::Queued) {
         return Ok(true);
     }
+    let (caller, is_run) = (take_token(&mut letter.body), workflow::is_workflow(rules));
+    let caller = caller.map(|token| (parcel.from.clone(), token));
+    if is_run {
+        let mut handling = Handling {
+            subject,
+            context,
+            rules,
+            state,
+            delta,
+        };
+        match handling.deliver_to_run((sender, &letter), caller.as_ref())? {
+            Some(Ok(())) => return Ok(true),
+            Some(Err(error)) => arrival = Arrival::Refused(error),
+            None => {}
+        }
+    }
     let expires = subject.head.expires.is_some();
     let mut draft = subject.draft(context, letter.depth, state);
     // These are never refused: what became of the operation is the answer.
@@ -354,6 +379,16 @@ fn take(
         }
         subject.commit(decided, how, None, context, state, delta)?;
         call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
+        if is_run {
+            let mut handling = Handling {
+                subject,
+                context,
+                rules,
+                state,
+                delta,
+            };
+            handling.report_reservation((sender, &letter))?;
+        }
         return Ok(true);
     }
     let decided = match arrival {
@@ -408,6 +443,9 @@ fn take(
                     delta,
                 )?;
             }
+            if let Some(caller) = caller {
+                workflow::send_answer(subject, caller, Answer::Replied("null".into()), context, state, delta)?;
+            }
             remember(subject, parcel, letter.body, rules, context, state, delta)?;
             Ok(true)
         }
@@ -419,6 +457,10 @@ fn take(
         }
         Err(mut error) => {
             recorder::record_refusal(subject, (sender, &letter), &error.text, context, state, delta);
+            if let Some(caller) = caller {
+                let refusal = Answer::Refused(isx_protocol::inbox::reason_text(&error.text));
+                return workflow::send_answer(subject, caller, refusal, context, state, delta).map(|()| false);
+            }
             // A timer's message that was retried comes in a session, and its reason has no prefix.
             if let (Origin::Timer { name, due_ms }, 0, level::PARKED_REFUSALS..) =
                 (sender, parcel.session, rules.level())
@@ -434,6 +476,16 @@ fn take(
             Ok(false)
         }
     }
+}
+
+/// Turns a run's call into a plain one, and returns the token for its answer.
+fn take_token(body: &mut Body) -> Option<String> {
+    let Body::Ask { token, action, params } = body else {
+        return None;
+    };
+    let (token, action, params) = (std::mem::take(token), std::mem::take(action), params.clone());
+    *body = Body::Call { action, params };
+    Some(token)
 }
 
 /// Whether a refusal carries this message back although its sender has not asked for that. The sender then decides to park it.

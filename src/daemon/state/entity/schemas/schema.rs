@@ -136,6 +136,8 @@ impl Rules for BySchema<'_> {
             | Body::Settlement(_)
             | Body::Reply { .. }
             | Body::Timer { .. }
+            | Body::Ask { .. }
+            | Body::Answer { .. }
             | Body::Cancelled { .. } => receive_plainly(body, draft),
         }
     }

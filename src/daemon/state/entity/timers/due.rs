@@ -1,7 +1,7 @@
 //! A timer whose time has come: an entity ends, or what was set aside for an operation is given back.
 use super::timer::{Timer, of_broadcast, operation, set, timer_row};
 use crate::entity::document::subject::Subject;
-use crate::entity::handlers::cancel;
+use crate::entity::handlers::{cancel, workflow};
 use crate::entity::messages::broadcast;
 use crate::entity::messages::message::read_row;
 use crate::entity::pools::tentative;
@@ -29,6 +29,9 @@ pub fn fire(
     let set_for: Option<u64> = read_row(&timer_row(&timer.entity, &timer.what), state)?;
     if set_for != Some(timer.due_ms) || timer.due_ms > context.shard_time_ms {
         return Ok(());
+    }
+    if timer.what == super::timer::of_journal() {
+        return workflow::sweep(&timer.entity, context, state, delta);
     }
     let mut subject = Subject::load(timer.entity.clone(), rules, state)?;
     if timer.what == of_broadcast() {

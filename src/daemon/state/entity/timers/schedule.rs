@@ -84,7 +84,7 @@ pub(super) fn drafted(draft: &Draft<'_>) -> Result<Vec<NamedTimer>, StateError> 
 }
 
 /// Drafts the removal of the timer `name`, and then `new` in its place.
-fn replace(name: &str, new: Option<Timer>, is_declared: bool, draft: &mut Draft<'_>) -> Result<(), Stop> {
+pub(crate) fn replace(name: &str, new: Option<Timer>, is_declared: bool, draft: &mut Draft<'_>) -> Result<(), Stop> {
     let (mut all, context) = (drafted(draft)?, draft.context);
     for old in all.extract_if(.., |old| old.timer.name == name) {
         draft.set_timer(old.purpose(), None);

@@ -34,6 +34,11 @@ pub fn of_broadcast() -> Bytes {
     Bytes::from_static(&[BROADCAST])
 }
 
+/// The removal of more rows of a run's earlier journals.
+pub(crate) fn of_journal() -> Bytes {
+    Bytes::from_static(&[JOURNAL])
+}
+
 /// The end of what was set aside for an operation.
 pub(crate) fn of_operation(requester: &Position, operation: u64) -> Bytes {
     let mut what = vec![OPERATION];
@@ -97,6 +102,7 @@ const BROADCAST: u8 = 2;
 const NAMED: u8 = 3;
 const NAMED_WALL: u8 = 4;
 const CALL: u8 = 5;
+const JOURNAL: u8 = 6;
 
 #[doc(hidden)]
 pub use super::due::fire;

@@ -14,7 +14,7 @@ use crate::rows::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
 
-use crate::entity::handlers::cancel;
+use crate::entity::handlers::{cancel, workflow};
 use crate::entity::messages::broadcast;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
@@ -67,6 +67,7 @@ impl Subject {
         delta: &mut Delta,
     ) -> Result<Vec<Sent>, StateError> {
         let deletes = decided.document == Some(None);
+        let has_schema = self.head.schema != SchemaMark::default();
         let sends = (decided.sends.iter()).chain(decided.broadcasts.iter().map(|(_, sent)| sent));
         let entry = delta.history.begin(self, &decided.document, sends, state)?;
         if let Some(document) = decided.document {
@@ -152,6 +153,9 @@ impl Subject {
         }
         if let Some(entry) = entry {
             entry.finish(self, &sent, context, state, delta);
+        }
+        if deletes && self.level >= isx_protocol::level::WORKFLOWS && has_schema {
+            workflow::deleted(self, context, state, delta)?;
         }
         Ok(sent)
     }

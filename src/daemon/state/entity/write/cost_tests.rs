@@ -238,6 +238,15 @@ fn a_parcel_makes_no_more_than_its_bound() {
             action: name.clone(),
             params: object(),
         },
+        Body::Ask {
+            token: name.clone(),
+            action: name.clone(),
+            params: object(),
+        },
+        Body::Answer {
+            token: name.clone(),
+            outcome: isx_protocol::activity::Answer::Replied(object()),
+        },
     ];
     let seen: BTreeSet<u8> = bodies.iter().map(kind).collect();
     assert_eq!(seen, kinds::<Body>(), "each kind of message has a case");

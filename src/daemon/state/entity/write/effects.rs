@@ -149,10 +149,16 @@ pub fn receive_plainly(body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
         },
         Body::Delete if draft.before.is_some() => draft.document = Some(None),
         // What is to be gone is gone. And what a sender is told of its own messages is noted by the machine.
-        Body::Delete | Body::Refused { .. } | Body::Cancelled { .. } | Body::Decided { .. } | Body::Reply { .. } => {}
+        Body::Delete
+        | Body::Refused { .. }
+        | Body::Cancelled { .. }
+        | Body::Decided { .. }
+        | Body::Reply { .. }
+        | Body::Answer { .. } => {}
         Body::Detach { .. }
         | Body::Call { .. }
         | Body::Timer { .. }
+        | Body::Ask { .. }
         | Body::Attach { .. }
         | Body::Leave { .. }
         | Body::Reserve { .. }
