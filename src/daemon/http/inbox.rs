@@ -187,7 +187,7 @@ pub(super) fn query((service, key): (&str, &str), query: InboxQuery) -> Request 
     }
 }
 
-fn reply_query(entity: (&str, &str), request: RequestId, until: Instant) -> Request {
+pub(super) fn reply_query(entity: (&str, &str), request: RequestId, until: Instant) -> Request {
     let wait_ms = millis_until(until);
     query(entity, InboxQuery::Reply { request, wait_ms })
 }
@@ -199,7 +199,7 @@ pub(super) async fn ask(call: &mut Call<'_, impl Node>, request: Request) -> Res
     }
 }
 
-async fn ask_state(call: &mut Call<'_, impl Node>, request: Request) -> Result<CallState, Problem> {
+pub(super) async fn ask_state(call: &mut Call<'_, impl Node>, request: Request) -> Result<CallState, Problem> {
     match ask(call, request).await? {
         InboxResponse::Call(state) => Ok(state),
         other => Err(unexpected(&other.into()).may_be_done()),

@@ -17,6 +17,8 @@
 //! | `delivery.rs` | `Prefer: wait=N`: what became of the messages of a write |
 //! | `inbox.rs` | `.../call`, `.../calls`, `.../inbox`, `.../timers` |
 //! | `work.rs` | `/v1/_work` |
+//! | `workflow.rs` | `.../run` |
+//! | `time.rs` | `/v1/_time` |
 //! | `list.rs` | `GET /v1/{service}` |
 //! | `find.rs` | the same with `where`: by way of an index |
 //! | `events.rs` | the same with `Accept: text/event-stream`: changes as they happen |
@@ -48,7 +50,9 @@ mod problem;
 mod proxy;
 mod retries;
 mod target;
+mod time;
 mod work;
+mod workflow;
 
 use bytes::Bytes;
 use hyper::header::{ALLOW, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
@@ -227,13 +231,17 @@ async fn other_routes(
         (["v1", "_get"], &Method::POST) => batch::get(call, &target, &body).await,
         (["v1", "_batch"], &Method::POST) => batch::write(call, &body).await,
         (["v1", "_work"], &Method::POST) => work::work(call, &target, &body).await,
-        (["v1", "_get" | "_batch" | "_work"], _) => Err(not_allowed("POST")),
+        (["v1", "_time"], &Method::POST) => time::skip(call, &body).await,
+        (["v1", "_get" | "_batch" | "_work" | "_time"], _) => Err(not_allowed("POST")),
         (["v1", service], &Method::GET) if call.accepts(events::EVENTS) => events::follow(call, service, &target).await,
         (["v1", service], &Method::GET | &Method::HEAD) => list::list(call, service, &target).await,
         (["v1", service], &Method::POST) => entity::post(call, service, body).await,
         (["v1", _], _) => Err(not_allowed("GET, HEAD, POST")),
         (["v1", service, key, "call", handler], &Method::POST) => {
             inbox::call(call, (service, key), handler, &target, body).await
+        }
+        (["v1", service, key, "run", rest @ ..], _) => {
+            workflow::route(call, method, (service, key), rest, &target, &body).await
         }
         (["v1", service, key, rest @ ..], _) => below(call, method, (service, key), rest, &target, &body).await,
         (["openapi.json"], &Method::GET | &Method::HEAD) => openapi::describe(call).await,

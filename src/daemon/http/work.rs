@@ -1,5 +1,6 @@
 //! `POST /v1/_work`: a worker commits results, renews leases and pulls tasks. docs/worker-protocol.md describes it.
 mod body;
+mod turn;
 
 use std::time::Duration;
 
@@ -31,11 +32,23 @@ pub(super) async fn work(call: &mut Call<'_, impl Node>, target: &Target, body: 
             "there is no parameter `{name}` here; put the settings in the body"
         )));
     }
-    let Work { results, extend, pull } = Work::parse(body).map_err(Problem::bad_request)?;
-    let only_pulls = results.is_empty() && extend.is_empty();
+    let Work {
+        results,
+        turns,
+        extend,
+        pull,
+    } = Work::parse(body).map_err(Problem::bad_request)?;
+    let only_pulls = results.is_empty() && turns.is_empty() && extend.is_empty();
     let receipts = run_all(call, results, commit).await?.join(",");
+    let turns = match turns.is_empty() {
+        true => String::new(),
+        false => format!(
+            r#","turns":[{}]"#,
+            turn::receipts(run_all(call, turns, turn::commit).await?)
+        ),
+    };
     // The results are committed, so they are answered even beyond the caller's share.
-    let _ = call.hold(receipts.len());
+    let _ = call.hold(receipts.len() + turns.len());
     let renewals = run_all(call, extend, renew).await?;
     let [extended, lost] =
         [true, false].map(|is_held| Vec::from_iter(renewals.iter().map(|&one| one == Some(is_held))));
@@ -51,7 +64,7 @@ pub(super) async fn work(call: &mut Call<'_, impl Node>, target: &Target, body: 
         None => Vec::new(),
     };
     let body = format!(
-        "{{\"receipts\":[{receipts}],\"extended\":{}{lost},\"tasks\":[{}]}}\n",
+        "{{\"receipts\":[{receipts}]{turns},\"extended\":{}{lost},\"tasks\":[{}]}}\n",
         json!(extended),
         Vec::from_iter(tasks.iter().map(task)).join(",")
     );

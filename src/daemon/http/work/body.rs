@@ -13,11 +13,13 @@ use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{HandlerResult, Outcome, PULL_HANDLERS_MAX, Pull, invalid_result};
 use isx_protocol::schema::document::{self, Document};
 use isx_protocol::syntax::parse_object;
+use isx_protocol::workflow::Turn;
 
-type Parsed<T> = Result<T, String>;
+pub(super) type Parsed<T> = Result<T, String>;
 
 pub(super) struct Work {
     pub(super) results: Vec<Results>,
+    pub(super) turns: Vec<(Name, Turn)>,
     pub(super) extend: Vec<Extension>,
     pub(super) pull: Option<Pull>,
 }
@@ -39,13 +41,14 @@ pub(super) struct Extension {
 
 impl Work {
     pub(super) fn parse(body: &[u8]) -> Parsed<Self> {
-        const MEMBERS: [&str; 7] = [
+        const MEMBERS: [&str; 8] = [
             "handlers",
             "maxTasks",
             "maxMessages",
             "leaseSeconds",
             "waitSeconds",
             "results",
+            "turns",
             "extend",
         ];
         let body = str::from_utf8(body).map_err(|why| format!("the body is not UTF-8: {why}"))?;
@@ -67,6 +70,7 @@ impl Work {
         }
         Ok(Self {
             results: body.list("results", results)?,
+            turns: body.list("turns", super::turn::parse)?,
             extend: body.list("extend", extension)?,
             pull: pulls.then_some(pull),
         })
@@ -131,7 +135,7 @@ fn extension(json: &str) -> Parsed<Extension> {
 }
 
 /// A text with a lone surrogate keeps its escapes, so that a handler's error cannot fail the whole request.
-fn text(json: &str) -> Parsed<Cow<'_, str>> {
+pub(super) fn text(json: &str) -> Parsed<Cow<'_, str>> {
     let escaped = || Some(json.strip_prefix('"')?.strip_suffix('"')?.into());
     let text = document::text(json).or_else(escaped);
     text.ok_or_else(|| format!("{json:.60} is not a string"))
@@ -143,7 +147,7 @@ fn id(json: &str) -> Parsed<RequestId> {
         .map_err(|_| format!("{json:.60} is not a message id"))
 }
 
-fn integer<T: FromStr>(json: &str) -> Parsed<T> {
+pub(super) fn integer<T: FromStr>(json: &str) -> Parsed<T> {
     json.parse()
         .map_err(|_| format!("{json:.60} is not a whole number in range"))
 }
@@ -167,10 +171,10 @@ fn millis(json: &str) -> Parsed<u32> {
 }
 
 /// An object whose errors name their member.
-struct Object<'a>(Document<'a>);
+pub(super) struct Object<'a>(Document<'a>);
 
 impl<'a> Object<'a> {
-    fn parse(json: &'a str, known: &[&str]) -> Parsed<Self> {
+    pub(super) fn parse(json: &'a str, known: &[&str]) -> Parsed<Self> {
         let members = parse_object(json)?;
         if let Some((name, _)) = members.fields().find(|(name, _)| !known.contains(name)) {
             let known = known.join(", ");
@@ -179,20 +183,20 @@ impl<'a> Object<'a> {
         Ok(Self(members))
     }
 
-    fn get(&self, name: &str) -> Option<&str> {
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.field(name).filter(|json| *json != "null")
     }
 
-    fn optional<'s, T>(&'s self, name: &str, read: impl Fn(&'s str) -> Parsed<T>) -> Parsed<Option<T>> {
+    pub(super) fn optional<'s, T>(&'s self, name: &str, read: impl Fn(&'s str) -> Parsed<T>) -> Parsed<Option<T>> {
         let value = self.get(name).map(read).transpose();
         value.map_err(|why| format!("{name}: {why}"))
     }
 
-    fn required<'s, T>(&'s self, name: &str, read: impl Fn(&'s str) -> Parsed<T>) -> Parsed<T> {
+    pub(super) fn required<'s, T>(&'s self, name: &str, read: impl Fn(&'s str) -> Parsed<T>) -> Parsed<T> {
         self.optional(name, read)?.ok_or_else(|| format!("`{name}` is missing"))
     }
 
-    fn list<T>(&self, name: &str, read: impl Fn(&str) -> Parsed<T>) -> Parsed<Vec<T>> {
+    pub(super) fn list<T>(&self, name: &str, read: impl Fn(&str) -> Parsed<T>) -> Parsed<Vec<T>> {
         let items = self.optional(name, document::items)?.unwrap_or_default();
         if items.len() > ITEMS_MAX {
             return Err(format!("{name}: at most {ITEMS_MAX} items are allowed"));
