@@ -259,8 +259,12 @@ pub fn context_to(directory: &Path) -> Result<Option<(String, bool)>, DevError> 
 
 /// Nodes for a new local cluster: the usual ports where all are free, any others where not.
 pub fn local_nodes(count: u32) -> Result<Vec<NewNode>, DevError> {
+    nodes_on_ports(count, false)
+}
+
+pub(crate) fn nodes_on_ports(count: u32, are_random: bool) -> Result<Vec<NewNode>, DevError> {
     let usual: Vec<SocketAddr> = (0..count as u16)
-        .map(|i| SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + i)))
+        .map(|i| SocketAddr::from(([127, 0, 0, 1], if are_random { 0 } else { FIRST_PORT + i })))
         .collect();
     // The sockets are kept until all ports are known, so that none is given out twice.
     let bind = ports::reserve;

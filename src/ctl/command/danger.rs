@@ -91,6 +91,8 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("user create", Mild, true), ("user list", Read, true), ("user remove", Severe, true), ("user set", Mild, true),
     ("version", Read, true),
     ("why", Read, true),
+    ("workflow cancel", Moderate, true), ("workflow list", Read, true), ("workflow result", Read, true),
+    ("workflow show", Read, true), ("workflow signal", Mild, true), ("workflow start", Mild, true),
 ];
 
 /// The danger of a command, and whether it can be tried, by its nouns and verbs. One that is in no row would be the worst.

@@ -7,7 +7,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Data",
         &[
-            "entity", "campaign", "profile", "batch", "activity", "handler", "request",
+            "entity", "campaign", "profile", "batch", "activity", "handler", "workflow", "request",
         ],
     ),
     ("Services and schemas", &["service", "schema", "index", "client"]),

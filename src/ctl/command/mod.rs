@@ -59,6 +59,7 @@ mod upgrade;
 mod user;
 mod version;
 mod why;
+mod workflow;
 
 #[cfg(test)]
 mod missing_tests;
@@ -101,6 +102,7 @@ use simulate::SimulateArgs;
 use token::TokenCommand;
 use upgrade::UpgradeCommand;
 use user::UserCommand;
+use workflow::WorkflowCommand;
 
 use isx_protocol::id::RequestId;
 
@@ -299,6 +301,12 @@ pub enum Command {
         before_help = "Examples:\n  isxctl handler list\n  isxctl handler parked order\n  isxctl handler retry order.pay"
     )]
     Handler(HandlerCommand),
+    /// Start, signal, cancel and inspect the runs of workflows
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl workflow start trip t-1 --data '{}'\n  isxctl workflow show trip t-1\n  isxctl workflow list trip --state failed"
+    )]
+    Workflow(WorkflowCommand),
     /// Show the audit log of admin actions and refused requests
     #[command(before_help = "Examples:\n  isxctl audit\n  isxctl audit --refused --limit 20")]
     Audit(AuditArgs),
@@ -596,6 +604,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Entity { service, command } => entity::run(env, &service, command).await,
         Command::Activity(command) => activity::run(env, command).await,
         Command::Handler(command) => handler::run(env, command).await,
+        Command::Workflow(command) => workflow::run(env, command).await,
         Command::Audit(args) => audit::run(env, args).await,
         Command::Console { node } => console::run(env, node.as_deref()).await,
         Command::Client(command) => client::run(env, command).await,

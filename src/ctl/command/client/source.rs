@@ -237,7 +237,7 @@ impl Generator<'_> {
 
     /// Declares each handler with the types of its document, parameters and reply.
     fn handlers(&mut self, schema: &Schema, document: &str) {
-        for handler in schema.handlers() {
+        for handler in schema.handlers().filter(|_| schema.workflow().is_none()) {
             let place = format!("{} {}", schema.service, handler.name);
             let mut declare = |suffix: &str, kind: &Option<FieldType>| {
                 let Some(FieldType::Object(fields)) = kind else {

@@ -44,6 +44,9 @@ pub enum DevCommand {
         /// Delete the existing local cluster and its data first
         #[arg(long)]
         fresh: bool,
+        /// Give a new cluster any free ports, and leave the usual ones to another
+        #[arg(long)]
+        random_ports: bool,
         /// Give a new cluster the CA of another one; DIR holds ca.pem and ca.key
         #[arg(long, value_name = "DIR")]
         ca: Option<std::path::PathBuf>,
@@ -139,13 +142,22 @@ pub(crate) async fn run(env: &Environment, command: DevCommand) -> Ended {
             nodes,
             lanes,
             fresh,
+            random_ports,
             ca,
             cuts,
             validities,
             place,
         } => {
             let authority = ca.as_deref().map(super::cluster::authority_in).transpose()?;
-            up(env, (nodes, lanes), (fresh, authority), &cuts, validities, &place).await
+            up(
+                env,
+                (nodes, lanes, random_ports),
+                (fresh, authority),
+                &cuts,
+                validities,
+                &place,
+            )
+            .await
         }
         DevCommand::Down { wipe, place } => down(env, wipe, &place),
         DevCommand::Status { place } => {
@@ -339,7 +351,7 @@ async fn add(env: &Environment, zone: Option<String>, place: &DevPlace) -> Ended
 
 async fn up(
     env: &Environment,
-    (count, lanes): (u32, Option<u32>),
+    (count, lanes, random_ports): (u32, Option<u32>, bool),
     (fresh, authority): (bool, Option<isx_security::ca::Authority>),
     cuts: &FirstCuts,
     validities: Validities,
@@ -366,7 +378,7 @@ async fn up(
     let known = directory.join("ca.pem").exists();
     if !known {
         env.say(&format!("making a cluster of {count} in {}", directory.display()));
-        let nodes = dev::local_nodes(count)?;
+        let nodes = dev::nodes_on_ports(count, random_ports)?;
         let signers = dev::usual_signers(&nodes);
         dev::check(&directory, &nodes, validities.lives())?;
         env.changes_here();

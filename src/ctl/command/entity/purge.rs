@@ -89,7 +89,7 @@ impl Selection<'_> {
     pub(crate) async fn check_direct_writes(&self) -> Result<(), CtlError> {
         let service = self.service;
         let schema = schema_of(self.client, service).await?;
-        if schema.is_some_and(|schema| !schema.allows_direct_writes()) {
+        if schema.is_some_and(|schema| !schema.allows_direct_writes() && schema.workflow().is_none()) {
             let text = format!("cannot delete entities of {service}: its schema has `direct_writes = false`");
             let error = CtlError::new(exit::REFUSED, text).next(command!("isxctl schema show {}", service));
             return Err(error.next("apply the schema without that line, or call a handler that deletes"));

@@ -155,6 +155,12 @@ impl Selection {
             (None, None) => {}
         }
         for name in left.iter().map(|name| self.target.as_deref().unwrap_or(name)) {
+            if schema_of(target, name).is_some_and(|schema| schema.workflow().is_some()) {
+                let text = format!(
+                    "cannot restore documents into {name}: it is a workflow, and only a full restore brings back runs"
+                );
+                return Err(CtlError::new(exit::REFUSED, text).next("choose other services with --service"));
+            }
             if schema_of(target, name).is_some_and(|schema| !schema.allows_direct_writes()) {
                 let text = format!("cannot restore documents into {name}: its schema has `direct_writes = false`");
                 let error = CtlError::new(exit::REFUSED, text);

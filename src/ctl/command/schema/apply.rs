@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::check::{Read, read, together, unknown_drops};
@@ -10,6 +11,7 @@ use super::effect::{all_judge_by_it, in_effect, left_to_do, until_rebuilt};
 use super::{ApplyArgs, listing, records};
 use crate::command::entity::consent::confirm_timers;
 use crate::command::reserved::check_service;
+use crate::command::service::create::make;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -23,6 +25,7 @@ use isx_protocol::schema::diff::Change;
 use isx_protocol::schema::rebuild::describe;
 use isx_protocol::schema::validate::tell;
 use isx_protocol::schema::{Document, Schema};
+use isx_protocol::shard_map::usual_copies;
 
 /// How long `schema apply` waits for the cluster to rebuild derived data.
 const REBUILD_WAIT: Duration = Duration::from_secs(5);
@@ -86,7 +89,7 @@ pub(super) async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
         // A first schema is a change from "anything goes".
         let is_first = difference.version == 0;
         let concerns_documents = |change: &&Change| {
-            !["handler.", "timer.", "accept"]
+            !["handler.", "timer.", "accept", "workflow."]
                 .iter()
                 .any(|part| change.path.starts_with(part))
         };
@@ -112,11 +115,33 @@ pub(super) async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     for warning in read.iter().flat_map(|new| unknown_drops(&new.schema, &schemas)) {
         env.say(&format!("warning: {warning}"));
     }
+    let is_missing = |new: &&Read| args.create && map.services.iter().all(|known| known.name != new.schema.service);
+    let missing = Vec::from_iter(read.iter().filter(is_missing).map(|new| new.schema.service.as_str()));
+    missing.iter().try_for_each(|name| check_service(name))?;
+    let replicas = usual_copies(
+        map.nodes
+            .iter()
+            .filter(|node| node.stays() && node.id.lane() == 0)
+            .count(),
+    );
+    // Together, because each waits for an election.
+    let creations = missing
+        .iter()
+        .map(|name| make(&client, name, replicas, Vec::new(), args.dry_run));
+    for (name, created) in missing.iter().zip(join_all(creations).await) {
+        created?;
+        env.say(&format!(
+            "{name}   {}",
+            if args.dry_run { "would be created" } else { "created" }
+        ));
+    }
     let schemas = read.iter().zip(&all).map(|(read, difference)| NewSchema {
         service: read.schema.service.clone(),
         text: read.text.clone(),
         expected: args.if_version.unwrap_or(difference.version),
     });
+    // The directory cannot try the schema of a service that is yet to be created. The checks above have covered it.
+    let is_tried = !args.dry_run || missing.is_empty();
     let request = Request::SetSchemas {
         schemas: schemas.collect(),
         allow_breaking: args.allow_breaking,
@@ -124,9 +149,11 @@ pub(super) async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
         dry_run: args.dry_run,
         id: RequestId::random(),
     };
-    let done = set_schemas(&client, request)
-        .await
-        .map_err(|error| unknown_service(error, &read))?;
+    let done = match is_tried {
+        true => set_schemas(&client, request).await,
+        false => Ok(Response::Schemas(Vec::new())),
+    };
+    let done = done.map_err(|error| unknown_service(error, &read))?;
     let Response::Schemas(done) = done else {
         return Err(CtlError::new(
             exit::UNEXPECTED,

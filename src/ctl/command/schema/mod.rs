@@ -81,6 +81,9 @@ pub struct ApplyArgs {
     /// Number of documents, inboxes and entities' timers to test against the change; 0 skips the test
     #[arg(long, default_value_t = SAMPLE, value_name = "N")]
     sample: u32,
+    /// Create the services that do not exist, with one shard and the usual number of replicas
+    #[arg(long)]
+    create: bool,
     /// Allow changes that may invalidate existing documents, waiting messages or timers
     #[arg(long)]
     allow_breaking: bool,

@@ -5,8 +5,10 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::chain::Cause;
+use crate::command::entity::children::schema_of;
 use crate::command::handler::parked::blocked;
 use crate::command::health::handlers::{NO_WORKER, PARKED, START_A_WORKER, lacks_worker, no_worker};
+use crate::command::workflow::read::Status;
 use crate::environment::Environment;
 use crate::link::Cluster;
 use crate::link::handlers::{inbox, progress};
@@ -17,11 +19,36 @@ use isx_protocol::inbox::{Front, HandlerName, HandlerStats, InboxSummary};
 
 const BACKOFF: &str = "HANDLER_BACKOFF";
 const INBOX: &str = "INBOX";
+const RUN: &str = "RUN";
 /// The most handlers whose latest failure is looked up.
 const FOLLOWED_MAX: usize = 10;
 
 /// `None` if the entity's shard did not answer.
 pub(super) async fn of_entity(
+    cluster: &Cluster,
+    client: &Client,
+    entity: (&str, &str),
+    patience: Duration,
+) -> Option<Vec<Cause>> {
+    let mut causes = of_messages(cluster, client, entity, patience).await?;
+    causes.splice(..0, timeout(patience, of_run(client, entity)).await.ok()?);
+    Some(causes)
+}
+
+/// What an open run waits for, if the entity is one.
+async fn of_run(client: &Client, (service, key): (&str, &str)) -> Option<Cause> {
+    schema_of(client, service).await.ok()??.workflow()?;
+    let run = Status::parse(&client.get(service, key).await.ok()??.document)?;
+    let stopping = if run.cancelling { "is asked to stop, and " } else { "" };
+    let what = match run.state.as_str() {
+        "pending" => "has signals, and waits for its start".to_owned(),
+        "running" => format!("{stopping}waits for {}", run.waiting?),
+        _ => return None,
+    };
+    Some(Cause::new(RUN, format!("{service}/{key}"), what).next(command!("isxctl workflow show {} {}", service, key)))
+}
+
+async fn of_messages(
     cluster: &Cluster,
     client: &Client,
     (service, key): (&str, &str),
