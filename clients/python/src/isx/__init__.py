@@ -1,8 +1,11 @@
-"""Client for isx. Start with `Client` or `AsyncClient`, `Commit` and `Worker`."""
+"""Client for isx. Start with `App`, `Client` or `AsyncClient`, and `Commit`."""
 
+from . import testing
+from ._app import App, SchemaRefused
 from ._async import AsyncClient, AsyncService
 from ._calls import AsyncCallHandle, CallHandle, CallPending
 from ._commit import Call, Commit, Condition, Handler, HandlerCall, Message
+from ._entities import EntityType, TypedHandler
 from ._errors import (
     AccessDenied,
     CertificateError,
@@ -20,6 +23,7 @@ from ._errors import (
     UnknownOutcome,
 )
 from ._fake import FakeEntity
+from ._flow import Flow, Map, Operation, Workflow
 from ._handling import HandlerEntity, HandlerMessage, Refuse, TimerTick
 from ._history import Excerpt, FieldChange, SentMessage, TimelineEntry, TimelinePage, TimerChange
 from ._json import Number, Object, dumps
@@ -35,6 +39,7 @@ from ._options import (
     WatchOptions,
     WriteOptions,
 )
+from ._outcomes import CallFailed, Cancelled, Retry, StepContext, StepFailed, TimedOut, current_step
 from ._results import (
     CallResult,
     Change,
@@ -51,22 +56,27 @@ from ._results import (
     VersionChange,
     Written,
 )
+from ._runs import AsyncRun, Run, RunCancelled, RunError, RunFailed, RunPending, RunState, RunStatus
 from ._sync import Client, Service, VersionWatch, Watch
 from ._watch import AsyncVersionWatch, AsyncWatch
 from ._worker import Worker
 
 __all__ = [
     "AccessDenied",
+    "App",
     "AsyncCallHandle",
     "AsyncClient",
+    "AsyncRun",
     "AsyncService",
     "AsyncVersionWatch",
     "AsyncWatch",
     "Call",
+    "CallFailed",
     "CallHandle",
     "CallOptions",
     "CallPending",
     "CallResult",
+    "Cancelled",
     "CertificateError",
     "Change",
     "Child",
@@ -80,9 +90,11 @@ __all__ = [
     "Delivery",
     "Details",
     "Entity",
+    "EntityType",
     "Excerpt",
     "FakeEntity",
     "FieldChange",
+    "Flow",
     "Handler",
     "HandlerCall",
     "HandlerEntity",
@@ -91,12 +103,14 @@ __all__ = [
     "InvalidRequest",
     "IsxError",
     "LedgerItem",
+    "Map",
     "Message",
     "NotApplied",
     "NotFound",
     "NotRetained",
     "Number",
     "Object",
+    "Operation",
     "Page",
     "Pool",
     "PutOptions",
@@ -106,15 +120,28 @@ __all__ = [
     "RequestOptions",
     "Reservation",
     "Reservations",
+    "Retry",
+    "Run",
+    "RunCancelled",
+    "RunError",
+    "RunFailed",
+    "RunPending",
+    "RunState",
+    "RunStatus",
+    "SchemaRefused",
     "SentMessage",
     "Service",
+    "StepContext",
+    "StepFailed",
     "SubmitOptions",
+    "TimedOut",
     "TimelineEntry",
     "TimelinePage",
     "TimelineQuery",
     "Timer",
     "TimerChange",
     "TimerTick",
+    "TypedHandler",
     "Unavailable",
     "UnknownOutcome",
     "VersionChange",
@@ -123,7 +150,10 @@ __all__ = [
     "Watch",
     "WatchOptions",
     "Worker",
+    "Workflow",
     "WriteOptions",
     "Written",
+    "current_step",
     "dumps",
+    "testing",
 ]

@@ -16,6 +16,7 @@ from msgspec import convert
 from ._bulk import Batch, get_many
 from ._calls import POLL_SECONDS, AsyncCallHandle, check_wait
 from ._commit import Commit, HandlerCall
+from ._entities import EntityType
 from ._errors import (
     NO_ENTITY,
     NO_SERVICE,
@@ -28,9 +29,11 @@ from ._errors import (
     UnknownOutcome,
     unknown_outcome,
 )
+from ._flow import Workflow
 from ._history import TimelineEntry, TimelinePage, decode_timeline, time_text, version_text
 from ._http import Answer
 from ._json import Object
+from ._models import from_json
 from ._options import (
     CallOptions,
     ClientOptions,
@@ -58,6 +61,7 @@ from ._requests import (
     write_request,
 )
 from ._results import CallResult, Child, D, Details, Entity, LedgerItem, Page, R, Reservations, Timer, Written
+from ._runs import AsyncRun, RunState, RunStatus, status_of
 from ._settings import Settings
 from ._transport import Request, Transport, settles_all_attempts
 from ._update import Update
@@ -95,6 +99,40 @@ class AsyncClient:
         self, commits: Iterable[tuple[str, Commit]], **options: Unpack[RequestOptions]
     ) -> list[Written[Object] | IsxError]:
         return await Batch(self._transport, commits, options).run()
+
+    async def read(self, entity: EntityType[D], key: str) -> D | None:
+        found = await self.service(entity.name).get(key)
+        return None if found is None else entity.parse(found.document)
+
+    async def invoke(self, call: HandlerCall[R], *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R:
+        return await self.service(str(call.to).partition("/")[0]).invoke(call, wait=wait, **options)
+
+    @overload
+    async def start(
+        self,
+        workflow: Workflow[Input, R],
+        key: str,
+        input: Input = ...,
+        *,
+        wait: int = 0,
+        traceparent: str | None = None,
+    ) -> AsyncRun[R]: ...
+    @overload
+    async def start(
+        self, workflow: str, key: str, input: object = None, *, wait: int = 0, traceparent: str | None = None
+    ) -> AsyncRun[Any]: ...
+    async def start(
+        self, workflow: Any, key: str, input: Any = None, *, wait: int = 0, traceparent: str | None = None
+    ) -> AsyncRun[Any]:
+        return await self.run(workflow, key)._start(input, wait, traceparent)
+
+    def run(self, workflow: Workflow[Any, R] | str, key: str) -> AsyncRun[R]:
+        return AsyncRun(self._transport, workflow, key)
+
+    async def runs(self, workflow: Workflow[Any, Any] | str, state: RunState | None = None) -> AsyncIterator[RunStatus]:
+        service = self.service(workflow if isinstance(workflow, str) else workflow.name)
+        async for entity in service.list(where={"state": state} if state else {}):
+            yield status_of(entity.key, entity.document)
 
     async def resolve(self, unknown: UnknownOutcome) -> Written[Any]:
         if unknown._retry is None:
@@ -204,9 +242,10 @@ class AsyncService(Generic[D, Input, Patch]):
         self, key: Any, handler: str = "", data: Any = None, *, wait: float = 20, **options: Unpack[SubmitOptions]
     ) -> Any:
         check_names(options, SubmitOptions)
+        kind = getattr(key, "reply_type", Any)
         deadline, (key, handler, data) = time.monotonic() + check_wait(wait), self._call_parts(key, handler, data)
         known = await self.call(key, handler, data, wait=math.ceil(min(wait, POLL_SECONDS)), **options)
-        return await self.call_handle(key, known.request)._finish(known, deadline)
+        return from_json(await self.call_handle(key, known.request)._finish(known, deadline), kind)
 
     @overload
     async def submit(self, key: HandlerCall[R], /, **options: Unpack[SubmitOptions]) -> AsyncCallHandle[R]: ...

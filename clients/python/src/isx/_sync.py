@@ -14,7 +14,9 @@ from typing import Any, Generic, Self, Unpack, cast, overload
 from ._async import AsyncClient, AsyncService, Input, Patch, T, key_list
 from ._calls import CallHandle, blocking_handles
 from ._commit import Commit, HandlerCall
+from ._entities import EntityType
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
+from ._flow import Workflow
 from ._history import TimelineEntry, TimelinePage
 from ._json import Object
 from ._options import (
@@ -45,6 +47,7 @@ from ._results import (
     Written,
 )
 from ._runner import Runner
+from ._runs import Run, RunState, RunStatus
 from ._update import Update
 from ._watch import AsyncWatch
 
@@ -81,6 +84,48 @@ class Client:
     ) -> list[Written[Object] | IsxError]:
         """Send up to 1,000 pairs of `SERVICE/KEY` and commit. It is not atomic: check each item of the result."""
         return self._runner.run(self._runner.client.batch(list(commits), **options))
+
+    def read(self, entity: EntityType[D], key: str) -> D | None:
+        """Read an entity as its declared type, or None if it does not exist."""
+        return self._runner.run(self._runner.client.read(entity, key))
+
+    def invoke(self, call: HandlerCall[R], *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R:
+        """Call a declared handler, such as `deposit("a", Deposit(5))`, and return its reply."""
+        return self.service(str(call.to).partition("/")[0]).invoke(call, wait=wait, **options)
+
+    @overload
+    def start(
+        self,
+        workflow: Workflow[Input, R],
+        key: str,
+        input: Input = ...,
+        *,
+        wait: int = 0,
+        traceparent: str | None = None,
+    ) -> Run[R]: ...
+    @overload
+    def start(
+        self, workflow: str, key: str, input: object = None, *, wait: int = 0, traceparent: str | None = None
+    ) -> Run[Any]: ...
+    def start(
+        self, workflow: Any, key: str, input: Any = None, *, wait: int = 0, traceparent: str | None = None
+    ) -> Run[Any]:
+        """Start a run, unless the key has one. Raise `Conflict` if that has another input.
+
+        `wait` also waits up to 50 seconds for its end, which saves `result` a request.
+        """
+        started = self._runner.run(self._runner.client.start(workflow, key, input, wait=wait, traceparent=traceparent))
+        run: Run[Any] = self.run(workflow, key)
+        run.is_new, run._ended = started.is_new, started._ended
+        return run
+
+    def run(self, workflow: Workflow[Any, R] | str, key: str) -> Run[R]:
+        """A handle of a run. It makes no request."""
+        return Run(self, workflow, key)
+
+    def runs(self, workflow: Workflow[Any, Any] | str, state: RunState | None = None) -> Iterator[RunStatus]:
+        """Iterate over a workflow's runs. A list by state uses an index, which lags."""
+        return self._runner.iterate(self._runner.client.runs(workflow, state))
 
     def resolve(self, unknown: UnknownOutcome) -> Written[Any]:
         """Retry a write under its idempotency key. Nine minutes after the first attempt, it stays unknown."""

@@ -9,7 +9,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from ._driver import Runs
 from ._errors import InvalidRequest, IsxError, Unavailable, from_problem
+from ._flow import Workflow
 from ._handling import HandlerEntity, HandlerMessage, LeasedMessage, Refuse, commit_of
 from ._json import Object, dumps, loads
 from ._requests import MAX_BODY_BYTES
@@ -60,7 +62,11 @@ class _Run:
 
 class TaskRunner:
     def __init__(
-        self, transport: Transport, functions: Mapping[str, Function], is_stopping: Callable[[], bool]
+        self,
+        transport: Transport,
+        functions: Mapping[str, Function],
+        workflows: Mapping[str, Workflow[Any, Any]],
+        is_stopping: Callable[[], bool],
     ) -> None:
         self._settings, self._functions, self._is_stopping = transport.settings, functions, is_stopping
         self._threads = HandlerThreads()
@@ -70,9 +76,11 @@ class TaskRunner:
         self._leases = Batcher(transport, "extend", decode_lost_leases)
         self.overdue: set[asyncio.Future[Any]] = set()
         """Handlers that are past their timeout and still occupy a thread."""
+        self._workflows, self._runs = workflows, Runs(transport, self._threads, self.overdue, is_stopping)
 
     async def close(self) -> None:
         self._threads.close()
+        await self._runs.close()
         await self._results.close()
         await self._leases.close()
 
@@ -85,6 +93,14 @@ class TaskRunner:
             if after:
                 await asyncio.wait(after)
             settled = await asyncio.shield(earlier) if earlier else None
+            if workflow := self._workflows.get(task.entity.partition("/")[0]):
+                outcome = await self._runs.drive(workflow, task, is_outdated=earlier is not None)
+                renewal.cancel()
+                if isinstance(outcome, str):
+                    await self._send(run, [_result(run.front, error=_text(outcome))], False)
+                elif not outcome:
+                    await self._extend(run, 0)
+                return
             if settled and settled.covers(task):
                 return
             await self._handle_all(run)

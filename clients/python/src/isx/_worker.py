@@ -8,6 +8,7 @@ from typing import Any, TypeVar, overload
 from ._async import AsyncClient
 from ._commit import Handler, Parameters
 from ._errors import Unavailable
+from ._flow import Workflow
 from ._handling import HandlerEntity, HandlerMessage
 from ._results import D, R
 from ._signals import catch_once
@@ -35,6 +36,7 @@ class Worker:
         self._settings = (client._runner.client if isinstance(client, Client) else client)._transport.settings
         self._concurrency, self._batch = concurrency, batch
         self._functions: dict[str, Function] = {}
+        self._workflows: dict[str, Workflow[Any, Any]] = {}
         self._is_stopping = False
 
     @overload
@@ -68,11 +70,11 @@ class Worker:
 
     async def serve(self) -> None:
         """`run` for an event loop of your own. It catches no signals."""
-        if not self._functions:
+        if not self._functions and not self._workflows:
             raise ValueError("the worker has no handlers")
         # Its own connections, so that it never queues behind calls that wait for its replies.
         transport = Transport(self._settings)
-        runner = TaskRunner(transport, self._functions, lambda: self._is_stopping)
+        runner = TaskRunner(transport, self._functions, self._workflows, lambda: self._is_stopping)
         running: set[asyncio.Task[None]] = set()
         try:
             await self._pull(transport, runner, running)
@@ -85,7 +87,7 @@ class Worker:
                 await transport.close()
 
     async def _pull(self, transport: Transport, runner: TaskRunner, running: set[asyncio.Task[None]]) -> None:
-        pause = 0.05
+        pause, names = 0.05, [*self._functions, *(f"{name}.run" for name in self._workflows)]
         while not self._is_stopping:
             if len(runner.overdue) >= _OVERDUE_THREADS_MAX:
                 raise RuntimeError(
@@ -95,7 +97,7 @@ class Worker:
                 await asyncio.wait(running, timeout=1, return_when=asyncio.FIRST_COMPLETED)
                 continue
             try:
-                tasks, pause = await pull(transport, list(self._functions), free, self._batch), 0.05
+                tasks, pause = await pull(transport, names, free, self._batch), 0.05
             except Unavailable as error:
                 log.warning("cannot pull tasks, and will try again: %s", error)
                 await asyncio.sleep(random.uniform(0, pause := min(2 * pause, 2)))

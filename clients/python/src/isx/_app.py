@@ -1,0 +1,166 @@
+"""An application's entities, handlers and workflows, each declared once."""
+
+from __future__ import annotations
+
+import argparse
+import inspect
+import logging
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import typing
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, TypeVar, overload
+
+from ._async import AsyncClient
+from ._entities import EntityType
+from ._errors import ConfigurationError, IsxError
+from ._flow import Flow, Workflow
+from ._json import Object
+from ._models import hints_of
+from ._results import D, R
+from ._schemas import to_toml, type_of
+from ._sync import Client
+from ._worker import Worker
+
+Input = TypeVar("Input")
+
+
+class SchemaRefused(IsxError):
+    """`isxctl schema apply` has refused the schemas, or could not reach the cluster. The text is its own."""
+
+
+class _WorkflowDecorator(typing.Protocol):
+    @overload
+    def __call__(self, function: Callable[[Flow, Input], Coroutine[Any, Any, R]], /) -> Workflow[Input, R]: ...
+    @overload
+    def __call__(self, function: Callable[[Flow], Coroutine[Any, Any, R]], /) -> Workflow[None, R]: ...
+
+
+class App:
+    """The services of an application. Their schemas follow from its types."""
+
+    def __init__(self) -> None:
+        self._entities: dict[str, EntityType[Any]] = {}
+        self._workflows: dict[str, tuple[Workflow[Any, Any], Object]] = {}
+
+    def entity(self, model: type[D], name: str | None = None, **schema: Any) -> EntityType[D]:
+        """Declare a service whose documents are a dataclass or a pydantic model. `schema` adds tables of its TOML."""
+        name = self._new_name(name or re.sub("(?<=[a-z0-9])(?=[A-Z])", "-", model.__name__).lower())
+        entity = self._entities[name] = EntityType(model, name, schema)
+        return entity
+
+    @overload
+    def workflow(self, function: Callable[[Flow, Input], Coroutine[Any, Any, R]], /) -> Workflow[Input, R]: ...
+    @overload
+    def workflow(self, function: Callable[[Flow], Coroutine[Any, Any, R]], /) -> Workflow[None, R]: ...
+    @overload
+    def workflow(
+        self, /, *, name: str | None = None, keep: timedelta | str | None = None, signals: Sequence[str] | None = None
+    ) -> _WorkflowDecorator: ...
+    def workflow(
+        self,
+        function: Any = None,
+        /,
+        *,
+        name: str | None = None,
+        keep: timedelta | str | None = None,
+        signals: Sequence[str] | None = None,
+    ) -> Any:
+        """A decorator that makes `async def function(flow, input)` a workflow. Its runs are a service of that name."""
+
+        def declare(function: Callable[..., Any]) -> Workflow[Any, Any]:
+            parameters = list(inspect.signature(function).parameters) if callable(function) else []
+            if not inspect.iscoroutinefunction(function) or len(parameters) not in (1, 2):
+                raise TypeError("a workflow is an async function of a flow and at most one input")
+            service, hints = self._new_name(name or function.__name__.replace("_", "-")), hints_of(function, True)
+            kind = hints.get(parameters[1], Any) if parameters[1:] else Any
+            workflow = Workflow[Any, Any](service, function, kind, hints.get("return", Any), len(parameters) == 2)
+            declared = type_of(kind, f"the input of {service}")
+            settings = {"keep": keep, "signals": signals, "input": declared if declared["type"] != "json" else None}
+            self._workflows[service] = (workflow, {key: value for key, value in settings.items() if value is not None})
+            return workflow
+
+        return declare if function is None else declare(function)
+
+    def schemas(self) -> dict[str, str]:
+        """The TOML of each service."""
+        schemas = {name: entity._schema() for name, entity in self._entities.items()}
+        schemas |= {name: {"service": name, "workflow": settings} for name, (_, settings) in self._workflows.items()}
+        return {name: to_toml(schema) for name, schema in schemas.items()}
+
+    def apply(self, *, context: str | None = None, allow_breaking: bool = False, dry_run: bool = False) -> str:
+        """Create and update the services with `isxctl schema apply`, and return its output. It needs the role admin."""
+        flags = ["--allow-breaking"] * allow_breaking + ["--dry-run"] * dry_run
+        return self._apply([*flags, *(["--context", context] if context else [])], os.environ)
+
+    def worker(self, client: Client | AsyncClient, *, concurrency: int = 100, batch: int = 32) -> Worker:
+        """A worker for all handlers and workflows."""
+        worker = Worker(client, concurrency=concurrency, batch=batch)
+        for entity in self._entities.values():
+            for name, function in entity._functions.items():
+                worker.handler(entity.name, name)(function)
+        worker._workflows = {name: workflow for name, (workflow, _) in self._workflows.items()}
+        return worker
+
+    def main(self, arguments: Sequence[str] | None = None) -> None:
+        """A command line for the application's file, with `apply`, `work` and `schema`."""
+        parser = argparse.ArgumentParser(description="Apply this application's schemas, or run its worker.")
+        parser.add_argument("--context", help="an isxctl context (default: the current one)")
+        commands = parser.add_subparsers(dest="command", required=True)
+        apply = commands.add_parser("apply", help="create and update the services")
+        apply.add_argument("--allow-breaking", action="store_true", help="apply changes that existing data may not fit")
+        apply.add_argument("--dry-run", action="store_true", help="check the changes, and apply nothing")
+        work = commands.add_parser("work", help="run the handlers and workflows until SIGINT or SIGTERM")
+        work.add_argument("--concurrency", type=int, default=100, help="entities and runs at once (default: 100)")
+        schema = commands.add_parser("schema", help="print the schemas as TOML")
+        schema.add_argument("service", nargs="?", choices=[*self._entities, *self._workflows], help="only this one")
+        given = parser.parse_args(arguments)
+        try:
+            if given.command == "schema":
+                print(
+                    *(text for name, text in self.schemas().items() if given.service in (None, name)), sep="\n", end=""
+                )
+            elif given.command == "apply":
+                print(
+                    self.apply(context=given.context, allow_breaking=given.allow_breaking, dry_run=given.dry_run),
+                    end="",
+                )
+            else:
+                logging.basicConfig()
+                with Client(context=given.context) if given.context else Client() as client:
+                    self.worker(client, concurrency=given.concurrency).run()
+        except (IsxError, ValueError) as error:
+            sys.exit(str(error) if isinstance(error, SchemaRefused) else f"error: {error}")
+
+    def _new_name(self, name: str) -> str:
+        if not re.fullmatch("[a-z][a-z0-9-]*", name):
+            raise ValueError(f"a service's name has lower-case letters, digits and -, and is not {name!r}")
+        if name in self._entities or name in self._workflows:
+            raise ValueError(f"the application already has a service {name}")
+        return name
+
+    def _apply(self, flags: list[str], environment: Mapping[str, str], files: Sequence[Path] = ()) -> str:
+        with tempfile.TemporaryDirectory() as folder:
+            paths = list(files)
+            for name, text in self.schemas().items():
+                paths.append(Path(folder, f"{name}.toml"))
+                paths[-1].write_text(text, "utf-8")
+            if not paths:
+                raise ValueError("the application has no entities and no workflows")
+            done = isxctl(["schema", "apply", "--create", *flags, *(f"--file={path}" for path in paths)], environment)
+            if done.returncode:
+                raise SchemaRefused((done.stdout + done.stderr).replace(folder + os.sep, "").rstrip())
+            return done.stdout + done.stderr
+
+
+def isxctl(arguments: Sequence[str], environment: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
+    if (program := shutil.which("isxctl", path=environment.get("ISX_BIN") or environment.get("PATH"))) is None:
+        raise ConfigurationError("cannot find isxctl: add its folder to PATH, or name that in ISX_BIN")
+    command = [program, *arguments]
+    return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)

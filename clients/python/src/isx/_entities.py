@@ -1,0 +1,172 @@
+"""Entities whose documents and messages are the application's own types."""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar, cast, overload
+
+from msgspec import structs
+
+from ._commit import HandlerCall
+from ._handling import HandlerEntity, HandlerMessage, LeasedMessage, Refuse
+from ._json import Object, dumps, loads
+from ._models import from_json, hints_of
+from ._results import D, R
+from ._schemas import fields_of_type, merged
+
+Data = TypeVar("Data")
+
+
+@dataclass(frozen=True)
+class TypedCall(HandlerCall[R]):
+    reply_type: Any = Any
+
+
+@dataclass(frozen=True)
+class TypedHandler(Generic[Data, R]):
+    """Call it with a key and data to make a message for `invoke`, `call` or `send`."""
+
+    service: str
+    name: str
+    function: Callable[..., Any]
+    """The declared function, for unit tests."""
+    reply_type: Any
+
+    def __call__(self, key: str, data: Data | None = None) -> HandlerCall[R]:
+        if not isinstance(key, str) or not key:
+            raise TypeError(f"{self.service}.{self.name} takes an entity's key and the data, not {key!r}")
+        return TypedCall(f"{self.service}/{key}", self.name, cast(Any, data), self.reply_type)
+
+
+class _HandlerDecorator(typing.Protocol[D]):
+    @overload
+    def __call__(
+        self, function: Callable[[HandlerEntity[D], HandlerMessage[Data]], Awaitable[R]], /
+    ) -> TypedHandler[Data, R]: ...
+    @overload
+    def __call__(self, function: Callable[[HandlerEntity[D], HandlerMessage[Data]], R], /) -> TypedHandler[Data, R]: ...
+
+
+class EntityType(Generic[D]):
+    """A service that `App.entity` has declared."""
+
+    def __init__(self, model: type[D], name: str, extra: Object) -> None:
+        self.model, self.name, self._extra = model, name, extra
+        if (fields := fields_of_type(model, model.__name__, with_defaults=True)) is None:
+            raise TypeError(f"{model.__name__} must be a dataclass or a pydantic model")
+        self._fields = fields
+        self._handlers: Object = {}
+        self._functions: dict[str, Callable[[HandlerEntity[Any], HandlerMessage[Any]], Any]] = {}
+
+    def parse(self, document: object) -> D:
+        """Convert a document that a client has read."""
+        return cast(D, from_json(document, self.model))
+
+    @overload
+    def handler(
+        self, function: Callable[[HandlerEntity[D], HandlerMessage[Data]], Awaitable[R]], /
+    ) -> TypedHandler[Data, R]: ...
+    @overload
+    def handler(self, function: Callable[[HandlerEntity[D], HandlerMessage[Data]], R], /) -> TypedHandler[Data, R]: ...
+    @overload
+    def handler(self, /, *, name: str | None = None, **settings: Any) -> _HandlerDecorator[D]: ...
+    def handler(self, function: Any = None, /, *, name: str | None = None, **settings: Any) -> Any:
+        """A decorator that declares `function(entity, message)`. `settings` are those of `[handler.NAME]`."""
+
+        def declare(function: Callable[..., Any]) -> TypedHandler[Any, Any]:
+            action, parameters = name or function.__name__, list(inspect.signature(function).parameters)
+            if len(parameters) != 2:
+                raise TypeError(f"{self.name}.{action} must take an entity and a message")
+            if action in self._handlers:
+                raise ValueError(f"{self.name}.{action} already has a function")
+            hints = hints_of(function, True)
+            message, reply = hints.get(parameters[1], HandlerMessage), hints.get("return", Any)
+            if (typing.get_origin(message) or message) not in (HandlerMessage, Any):
+                raise TypeError(f"annotate the message of {self.name}.{action} as isx.HandlerMessage[YourData]")
+            data = next(iter(typing.get_args(message)), Any)
+            table = {key.removesuffix("_"): value for key, value in settings.items()}
+            if not any(key.startswith("on_") for key in table):
+                for key, kind in ("params", data), ("reply", reply):
+                    fields = fields_of_type(kind, f"{self.name}.{action}", with_defaults=False)
+                    table = table if fields is None else merged({key: fields}, table)
+            self._handlers[action] = dict(sorted(table.items(), key=lambda item: item[0] in ("params", "reply")))
+            self._functions[action] = self._adapt(function, data)
+            return TypedHandler(self.name, action, function, reply)
+
+        return declare if function is None else declare(function)
+
+    def _schema(self) -> Object:
+        return merged({"service": self.name, "fields": self._fields, "handler": self._handlers}, self._extra)
+
+    def _adapt(self, function: Callable[..., Any], kind: Any) -> Callable[[HandlerEntity[Any], Any], Any]:
+        def typed(message: LeasedMessage) -> LeasedMessage:
+            try:
+                structs.force_setattr(message, "data", from_json(message.data, kind))
+            except ValueError as error:
+                raise Refuse(f"the data is invalid: {error}") from None
+            return message
+
+        def run(raw: HandlerEntity[Any], message: LeasedMessage) -> Any:
+            entity = _TypedEntity(raw, self.model)
+            return entity._finish(function(entity, typed(message)))
+
+        async def run_async(raw: HandlerEntity[Any], message: LeasedMessage) -> Any:
+            entity = _TypedEntity(raw, self.model)
+            return entity._finish(await function(entity, typed(message)))
+
+        return run_async if inspect.iscoroutinefunction(function) else run
+
+
+class _TypedEntity(HandlerEntity[Any]):
+    """Its state is converted when it is first read, because a new entity may lack required fields."""
+
+    def __init__(self, raw: HandlerEntity[Any], model: Any) -> None:
+        self.service, self.key, self.exists, self.deleted, self.body = raw.service, raw.key, raw.exists, False, raw.body
+        self._raw, self._model = raw, model
+        self._read: tuple[object, Any] | None = None
+        """The state as it was read, and its JSON at that time."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name != "state":
+            raise AttributeError(name)
+        try:
+            self.state = from_json(_copy(self._raw.state), self._model)
+        except ValueError as error:
+            advice = "" if self.exists else "; assign the state of a new entity before you read it"
+            raise ValueError(f"{self.service}/{self.key} is no {self._model.__name__}: {error}{advice}") from None
+        self._read = (self.state, _copy(self.state))
+        return self.state
+
+    def _finish(self, reply: object) -> object:
+        raw, state = self._raw, vars(self).get("state")
+        raw.deleted, after = self.deleted, _copy(state)
+        if "state" not in vars(self) or (self._read and self._read[0] is state and self._read[1] == after):
+            return reply
+        if not isinstance(after, dict):
+            raise TypeError(f"state must be a {self._model.__name__}, not {type(state).__name__}")
+        try:
+            before = self._read[1] if self._read else _copy(from_json(_copy(raw.state), self._model))
+        except ValueError:
+            before = None
+        raw.state = after if before is None or not self.exists else _changed(raw.state, before, after)
+        return reply
+
+
+def _copy(value: object) -> Any:
+    return loads(dumps(value).encode())
+
+
+def _changed(stored: Any, before: Any, after: Any) -> Any:
+    """Applies a model's changes to its document, which may have fields that only newer code knows."""
+    if dumps(before) == dumps(after):
+        return stored
+    if not all(isinstance(value, dict) for value in (stored, before, after)):
+        return after
+    kept = {name: value for name, value in stored.items() if name in after or name not in before}
+    known = {name for name in after if name in stored and name in before}
+    return kept | {
+        name: _changed(stored[name], before[name], new) if name in known else new for name, new in after.items()
+    }

@@ -1,0 +1,69 @@
+"""Converts between JSON and the application's types: dataclasses, pydantic models, and containers of them."""
+
+import dataclasses
+import inspect
+import typing
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from ._json import _fall_back, dumps
+
+_hints: dict[object, dict[str, Any]] = {}
+
+
+def to_json(value: object) -> str:
+    """Like `dumps`, but it keeps a model's fields that are None, so the value comes back as it was."""
+    return dumps(_plain(value))
+
+
+def from_json(value: object, kind: Any) -> Any:
+    """Raises `ValueError` if the value does not fit the type."""
+    if kind is Any:
+        return value
+    try:
+        return msgspec.convert(value, kind, dec_hook=_to_model, str_keys=True)
+    except (msgspec.ValidationError, TypeError, NotImplementedError) as error:
+        raise ValueError(str(error)) from None
+
+
+def hints_of(function: Callable[..., Any], is_strict: bool = False) -> dict[str, Any]:
+    """The function's annotations. One that cannot be evaluated counts as missing, unless `is_strict` is set."""
+    function = inspect.unwrap(function)
+    code = getattr(function, "__code__", None)
+    if code is not None and (is_strict or code not in _hints):
+        _hints[code] = {}
+        for name, annotation in function.__annotations__.items():
+            holder = type("Holder", (), {"__annotations__": {name: annotation}})
+            try:
+                _hints[code] |= typing.get_type_hints(holder, function.__globals__, {}, include_extras=True)
+            except (NameError, TypeError, AttributeError) as error:
+                if is_strict:
+                    text = f"cannot evaluate the annotation {annotation!r} of {function.__name__}: {error}"
+                    raise TypeError(
+                        f"{text}; define the type at the top level of the module, before the function"
+                    ) from None
+    return _hints.get(code, {})
+
+
+def _to_model(kind: Any, value: object) -> object:
+    if hasattr(kind, "model_validate_json"):
+        return kind.model_validate_json(dumps(value))
+    if isinstance(value, kind):
+        return value
+    raise NotImplementedError(f"JSON cannot become a value of type {kind.__name__}")
+
+
+def _plain(value: object) -> object:
+    if value is None or isinstance(value, str | int | float):
+        return value
+    if isinstance(value, list | tuple | set | frozenset):
+        return [_plain(item) for item in value]
+    if isinstance(value, Mapping):
+        return {name: _plain(item) for name, item in value.items()}
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {field.name: _plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
+    if dump := getattr(value, "model_dump", None):
+        return _fall_back(dump(by_alias=True))
+    return value

@@ -1,0 +1,185 @@
+"""Handles of runs: they start, signal, cancel and await them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncIterator, Iterator
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeAlias, TypeVar, cast
+
+from msgspec import Struct, convert
+
+from ._calls import POLL_SECONDS, check_wait
+from ._errors import IsxError, Unavailable, UnknownOutcome
+from ._json import Object, loads
+from ._models import from_json, to_json
+from ._requests import path_of, reply_wait, with_query, write_request
+from ._results import R
+from ._transport import Request, Transport
+
+if TYPE_CHECKING:
+    from ._flow import Workflow
+    from ._sync import Client
+
+T = TypeVar("T")
+RunState: TypeAlias = Literal["pending", "running", "parked", "completed", "failed", "cancelled"]
+
+
+class RunStatus(Struct, frozen=True):
+    """A run's document. A pending run has signals, but has not been started."""
+
+    key: str
+    state: RunState
+    entries: int
+    run: str | None = None
+    started: datetime | None = None
+    ended: datetime | None = None
+    parent: str | None = None
+    waiting: str | None = None
+    cancelling: bool = False
+    result: Any = None
+    error: str | None = None
+
+
+class RunError(IsxError):
+    """A run has no result. `run` says why."""
+
+    run: RunStatus
+
+
+class RunFailed(RunError):
+    """The run's function has raised `Refuse`, or an error of one of its operations."""
+
+
+class RunCancelled(RunError):
+    """The run was cancelled."""
+
+
+class RunPending(RunError):
+    """The run has not ended. If its state is `parked`, it needs an operator."""
+
+
+def status_of(key: str, document: Object) -> RunStatus:
+    return convert({**document, "key": key}, RunStatus)
+
+
+class AsyncRun(Generic[R]):
+    """`Run` for asyncio."""
+
+    def __init__(self, transport: Transport, workflow: Workflow[Any, R] | str, key: str) -> None:
+        self._transport, self.key = transport, key
+        self.workflow = workflow if isinstance(workflow, str) else workflow.name
+        self._result_type = Any if isinstance(workflow, str) else workflow.result_type
+        self._path = path_of(self.workflow, key, "run")
+        self._ended: RunStatus | None = None
+        self.is_new = False
+
+    async def signal(
+        self, name: str, value: object = None, *, idempotency_key: str | None = None, traceparent: str | None = None
+    ) -> None:
+        options = {"idempotency_key": idempotency_key, "traceparent": traceparent}
+        path = path_of(self.workflow, self.key, "run", "signals", name)
+        await self._write(write_request("POST", path, loads(to_json(value).encode()), options, lambda *_: None))
+
+    async def cancel(self, reason: str | None = None, *, force: bool = False) -> bool:
+        body = {"reason": reason, "force": force}
+        request = write_request("POST", f"{self._path}/cancel", body, {}, lambda answer, _: answer.body["accepted"])
+        return bool(await self._write(request))
+
+    async def status(self, *, wait: int = 0) -> RunStatus:
+        request = Request("GET", self._path, lambda answer: status_of(self.key, answer.body), wait=reply_wait(wait))
+        request.entity = (self.workflow, self.key)
+        return await self._transport.call(request)
+
+    async def result(self, *, wait: float = 20) -> R:
+        deadline, known = time.monotonic() + check_wait(wait), self._ended
+        while known is None or (known.state in ("pending", "running") and time.monotonic() < deadline):
+            try:
+                known = await self.status(wait=math.ceil(min(POLL_SECONDS, max(0, deadline - time.monotonic()))))
+            except Unavailable:
+                if time.monotonic() >= deadline:
+                    raise
+                await asyncio.sleep(0.05)
+        if known.state == "completed":
+            return cast(R, from_json(known.result, self._result_type))
+        kind = {"failed": RunFailed, "cancelled": RunCancelled}.get(known.state, RunPending)
+        verb = {"failed": "failed", "cancelled": "was cancelled"}.get(known.state, f"is {known.state}")
+        detail = known.error or (known.waiting and f"it waits for {known.waiting}")
+        error = kind(f"{self.workflow}/{self.key} {verb}" + (f": {detail}" if detail else ""))
+        error.run = known
+        raise error
+
+    async def journal(self) -> AsyncIterator[Object]:
+        cursor = None
+        while True:
+            request = Request("GET", with_query(f"{self._path}/journal", {"after": cursor}), lambda answer: answer.body)
+            request.entity = (self.workflow, self.key)
+            page = await self._transport.call(request)
+            if cursor not in (None, page["after"]):
+                raise IsxError(f"{self.workflow}/{self.key} has started a new journal; read it again")
+            for entry in page["entries"]:
+                yield entry
+            if not page["more"]:
+                return
+            cursor = page["cursor"]
+
+    async def _start(self, input: object, wait: int, traceparent: str | None) -> AsyncRun[R]:
+        options = {"wait": reply_wait(wait), "traceparent": traceparent}
+        request = write_request("POST", self._path, input, options, lambda answer, _: answer)
+        answer = await self._write(request)
+        self.is_new = answer.response.status == 201
+        if (status := status_of(self.key, answer.body)).ended:
+            self._ended = status
+        return self
+
+    async def _write(self, request: Request[T]) -> T:
+        request.entity = (self.workflow, self.key)
+        try:
+            return await self._transport.call(request)
+        except UnknownOutcome as unknown:
+            # `resolve` returns the result of a write. The caller repeats the request instead.
+            unknown._retry = None
+            raise
+
+
+class Run(Generic[R]):
+    """A run of a workflow. `Client.run` makes another handle of it, in any process."""
+
+    def __init__(self, client: Client, workflow: Workflow[Any, R] | str, key: str) -> None:
+        self._client, self._workflow, self.key = client, workflow, key
+        self.workflow = workflow if isinstance(workflow, str) else workflow.name
+        self._ended: RunStatus | None = None
+        self.is_new = False
+        """Whether the `start` that returned this handle began the run."""
+
+    def signal(
+        self, name: str, value: object = None, *, idempotency_key: str | None = None, traceparent: str | None = None
+    ) -> None:
+        """Send a signal. The run keeps it until its function asks for it, also if it has not been started yet."""
+        self._client._runner.run(
+            self._async.signal(name, value, idempotency_key=idempotency_key, traceparent=traceparent)
+        )
+
+    def cancel(self, reason: str | None = None, *, force: bool = False) -> bool:
+        """Raise `Cancelled` in the function, or with `force` end the run without it. False if it has already ended."""
+        return self._client._runner.run(self._async.cancel(reason, force=force))
+
+    def status(self, *, wait: int = 0) -> RunStatus:
+        """Read the run. `wait` waits up to 50 seconds until it has ended or is parked."""
+        return self._client._runner.run(self._async.status(wait=wait))
+
+    def result(self, *, wait: float = 20) -> R:
+        """Return the result. Raise `RunFailed`, `RunCancelled`, or `RunPending` after `wait` seconds or if parked."""
+        return self._client._runner.run(self._async.result(wait=wait))
+
+    def journal(self) -> Iterator[Object]:
+        """Iterate over the journal's entries, oldest first."""
+        return self._client._runner.iterate(self._async.journal())
+
+    @property
+    def _async(self) -> AsyncRun[R]:
+        run = self._client._runner.client.run(self._workflow, self.key)
+        run._ended = self._ended
+        return run

@@ -1,0 +1,390 @@
+"""Workflows in Python, on the package's own test cluster."""
+
+import asyncio
+import json
+import threading
+from collections import Counter
+from dataclasses import dataclass
+from datetime import timedelta
+
+import cluster
+import isx
+import pytest
+from waiting import until
+
+app, calls, started, broken = isx.App(), [], threading.Event(), set()
+
+
+@dataclass
+class Stock:
+    units: int = 0
+
+
+@dataclass
+class Amount:
+    amount: int
+
+
+stocks = app.entity(
+    Stock,
+    pool={"units": {}},
+    accept=[{"call": "empty", "from": "caller", "set": {"units": 0}}],
+)
+
+
+@stocks.handler(create=True)
+def restock(stock: isx.HandlerEntity[Stock], message: isx.HandlerMessage[Amount]) -> Amount:
+    if message.data.amount < 0:
+        raise isx.Refuse("negative")
+    stock.state.units += message.data.amount
+    return Amount(stock.state.units)
+
+
+@stocks.handler(create=True)
+def notify(stock: isx.HandlerEntity[Stock], message: isx.HandlerMessage[Amount]) -> None:
+    stock.send("saga", stock.key, "start", {"input": "from a handler"})
+    stock.send("saga", stock.key, "signal", {"name": "approve", "value": message.data.amount})
+
+
+def do(what: str) -> str:
+    calls.append((what, isx.current_step().key))
+    if what in broken:
+        raise ConnectionError(f"{what} is down")
+    if "refuse" in what:
+        raise isx.Refuse("no")
+    return what
+
+
+def done(prefix):
+    return [what.removeprefix(prefix) for what, _ in calls if what.startswith(prefix)]
+
+
+@app.workflow(signals=["approve"], keep=timedelta(days=30))
+async def saga(flow: isx.Flow, last: str):
+    for part in "a", last:
+        flow.compensate(flow.step(do, f"{flow.key} undo {part.replace('refuse', 'b')}", retry=isx.Retry(attempts=2)))
+        await flow.step(do, f"{flow.key} {part}", retry=isx.Retry(attempts=3, backoff=60))
+    return await flow.signal("approve", timeout=timedelta(days=2))
+
+
+@app.workflow
+async def caller(flow: isx.Flow):
+    seen = [(await flow.call(restock(flow.key, Amount(5)))).amount]
+    for action, data in ("restock", {"amount": -1}), ("restock", {"amount": "x"}), ("misspelt", {}), ("empty", {}):
+        try:
+            seen.append(await flow.call("stock", flow.key, action, data))
+        except isx.CallFailed as error:
+            seen.append(error.reason)
+    await flow.send(restock(flow.key, Amount(2)))
+    return seen
+
+
+@app.workflow
+async def buyer(flow: isx.Flow, holder: str):
+    taken = await flow.confirm(await flow.reserve(holder, "units", 5), 4)
+    refunded = await flow.refund(taken, 1)
+    late, errors = await flow.reserve(holder, "units", 1, ttl=60), []
+    await flow.sleep(120)
+    for operation in flow.confirm(late), flow.reserve(holder, "units", 99):
+        try:
+            await operation
+        except isx.CallFailed as error:
+            errors.append(error.reason)
+    await flow.reserve(holder, "units", 2, ttl=86_400)
+    return [taken.confirmed, refunded.refunded, errors]
+
+
+@app.workflow
+async def parent(flow: isx.Flow, lasts: list[str]):
+    return await flow.map(lambda last: flow.child(saga, last, key=f"{flow.key}-{last}"), lasts)
+
+
+async def block_async():
+    started.set()
+    await asyncio.Event().wait()
+
+
+def block_plain():
+    started.set()
+    until(lambda: isx.current_step().cancelled)
+    raise InterruptedError
+
+
+@app.workflow
+async def blocked(flow: isx.Flow, kind: str):
+    flow.compensate(flow.step(do, f"{flow.key} undo"))
+    await flow.step(block_async if kind == "async" else block_plain)
+
+
+@app.workflow
+async def racer(flow: isx.Flow):
+    first = await flow.race(flow.step(block_async), flow.signal("yes"), flow.signal("no"))
+    return [first, await flow.signal("yes")]
+
+
+@app.workflow
+async def counter(flow: isx.Flow, total: int):
+    amount = await flow.signal("add", int)
+    if amount == 0:
+        return total
+    await flow.step(do, f"{flow.key} add")
+    flow.continue_as_new(total + amount)
+
+
+def square(number: int) -> int:
+    return number * number
+
+
+@app.workflow
+async def squares(flow: isx.Flow, count: int):
+    total = 0
+    async for one in flow.map(lambda number: flow.step(square, number), range(count), limit=200):
+        total += one
+    await flow.signal("go")
+    return total
+
+
+@app.workflow
+async def mistaken(flow: isx.Flow, mistake: str):
+    flow.compensate(flow.step(do, f"{flow.key} undo"))
+    await flow.step(do, f"{flow.key} first")
+
+    async def branch():
+        return {}["key"]
+
+    match mistake if mistake in broken else None:
+        case "bug":
+            await flow.gather(flow.sleep(5), branch())
+        case "asyncio":
+            await asyncio.sleep(0)
+        case "service":
+            await flow.call("nowhere", "k", "add")
+        case "result":
+            await flow.step(object)
+        case "await":
+            flow.step(do, "forgotten")
+    return "mended"
+
+
+@pytest.fixture(scope="module")
+def test():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("ISX_BIN", str(cluster.BIN))
+        with isx.testing.cluster(app) as test:
+            yield test
+
+
+def test_a_key_is_started_once_and_keeps_early_signals(test):
+    run = test.client.run(saga, "once")
+    for value in "first", "second":
+        run.signal("approve", value, idempotency_key=value)
+    run.signal("approve", "first", idempotency_key="first")
+    assert (run.status().state, run.status().entries) == ("pending", 2)
+    with pytest.raises(isx.NotApplied, match="no signal `aprove`"):
+        run.signal("aprove")
+    with pytest.raises(isx.InvalidDocument, match="input"):
+        test.client.start(saga, "once", 7)
+    assert [test.client.start(saga, "once", "b").is_new for _ in range(2)] == [True, False]
+    assert (run.result(), done("once ")) == ("first", ["a", "b"])
+    with pytest.raises(isx.Conflict, match="another input"):
+        test.client.start(saga, "once", "c")
+    with pytest.raises(isx.NotApplied, match="has ended"):
+        run.signal("approve")
+    assert run.cancel() is False
+    test.settle()
+    assert "once" in [status.key for status in test.client.runs(saga, "completed")]
+
+    test.advance(days=31)
+    with pytest.raises(isx.NotFound):
+        run.status()
+    test.client.start(saga, "once", "b").signal("approve", "again")
+    assert run.result() == "again"
+    assert len({key for what, key in calls if what.startswith("once ")}) == 4
+
+
+def test_failures_timeouts_and_cancellations_compensate(test):
+    broken.add("down b")
+    runs = {key: test.client.start(saga, key, last) for key, last in [("down", "b"), ("no", "refuse"), ("late", "b")]}
+    cancelled = test.client.start(saga, "stop", "b")
+    test.settle()
+    assert "attempt 1 failed: ConnectionError: down b is down" in test.isxctl("why", "saga/down")
+    assert cancelled.cancel("a test")
+    with pytest.raises(isx.RunCancelled, match="a test"):
+        cancelled.result()
+    test.advance(days=1.9)
+    assert runs["late"].status().state == "running"
+    test.advance(days=0.2)
+    for key, error in ("down", "down b is down"), ("no", "step do failed: no"), ("late", "did not arrive"):
+        with pytest.raises(isx.RunFailed, match=error):
+            runs[key].result()
+    assert done("down ") == ["a", "b", "b", "b", "undo b", "undo a"]
+    assert done("no ") == ["a", "refuse", "undo b", "undo a"]
+    assert done("late ") == done("stop ") == ["a", "b", "undo b", "undo a"]
+    assert len({key for what, key in calls if what == "down b"}) == 1
+
+
+def test_a_compensation_that_fails_parks_the_run(test):
+    broken.add("stuck undo b")
+    run = test.client.start(saga, "stuck", "refuse")
+    with pytest.raises(isx.RunPending, match="is parked: step do failed: ConnectionError"):
+        run.result()
+    broken.clear()
+    test.isxctl("handler", "retry", "saga", "--key", "stuck")
+    with pytest.raises(isx.RunFailed):
+        run.result()
+    assert done("stuck ") == ["a", "refuse", "undo b", "undo b", "undo b", "undo a"]
+
+
+def test_each_call_has_one_answer(test):
+    five, negative, invalid, misspelt, accepted = test.client.start(caller, "c").result()
+    assert (five, negative, accepted) == (5, "negative", None)
+    assert "data.amount" in invalid and "no call `misspelt`" in misspelt
+    test.settle()
+    assert test.client.read(stocks, "c") == Stock(2)
+    test.client.invoke(notify("by-message", Amount(3)))
+    test.settle()
+    assert test.client.run(saga, "by-message").result() == 3
+
+
+def test_reservations_settle_and_are_released_at_the_end(test):
+    test.client.invoke(restock("pool", Amount(10)))
+    run = test.client.start(buyer, "b", "stock/pool")
+    test.advance(minutes=3)
+    confirmed, refunded, (expired, declined) = run.result()
+    assert (confirmed, refunded) == (4, 1) and "expired" in expired and "declined" in declined
+    pool = test.client.service("stock").details("pool").pools["units"]
+    assert (pool.reserved, pool.confirmed) == (0, 3)
+
+
+def test_children_end_with_their_parents(test):
+    runs = {key: test.client.start(parent, key, ["x", "y"]) for key in ("p1", "p2", "p3")}
+    test.settle()
+    for last in "y", "x":
+        test.client.run(saga, f"p1-{last}").signal("approve", last)
+    assert runs["p1"].result() == ["x", "y"]
+    runs["p2"].cancel()
+    with pytest.raises(isx.RunCancelled):
+        runs["p2"].result()
+    assert done("p2-y ") == ["a", "y", "undo y", "undo a"]
+    test.client.service("saga").delete("p3-x")
+    with pytest.raises(isx.RunFailed, match="saga/p3-x: the run was deleted"):
+        runs["p3"].result()
+    states = [test.client.run(saga, key).status() for key in ("p2-x", "p2-y", "p3-y")]
+    assert [(one.state, one.parent[:7]) for one in states] == [("cancelled", "parent/")] * 3
+
+
+@pytest.mark.parametrize("kind", ["async", "plain"])
+def test_a_long_step_is_cancelled(test, kind):
+    started.clear()
+    run = test.client.start(blocked, kind, kind)
+    assert started.wait(20)
+    until(lambda: run.status().waiting == f"step block_{kind}")
+    run.cancel()
+    with pytest.raises(isx.RunCancelled):
+        run.result()
+    assert done(f"{kind} ") == ["undo"]
+
+
+def test_the_loser_of_a_race_takes_no_signal(test):
+    run = test.client.start(racer, "r")
+    run.signal("no", 1)
+    run.signal("yes", 2)
+    assert run.result() == [[2, 1], 2]
+
+
+def test_a_restart_keeps_signals_and_changes_keys(test):
+    run = test.client.start(counter, "n", 0)
+    for amount in *range(1, 21), 0:
+        run.signal("add", amount)
+    assert run.result() == 210
+    assert len({key for what, key in calls if what == "n add"}) == 20 and run.status().entries <= 3
+
+
+def test_a_long_journal_is_replayed_and_removed(test):
+    run = test.client.start(squares, "s", 4500)
+    test.settle(timeout=120)
+    test.deploy(app)
+    run.signal("go")
+    assert run.result(wait=120) == sum(number * number for number in range(4500))
+    assert Counter(entry["kind"] for entry in run.journal()) == {"start": 1, "step": 4500, "wait": 1, "signal": 1}
+    test.client.service("squares").delete("s")
+    test.client.start(squares, "s", 3).signal("go")
+    assert run.result() == 5
+
+
+@pytest.mark.parametrize(
+    "mistake, error",
+    [
+        ("bug", "KeyError: 'key'"),
+        ("asyncio", "only the operations of its flow"),
+        ("service", "no service `nowhere`"),
+        ("result", "its result cannot be recorded"),
+        ("await", "step do was never awaited"),
+    ],
+)
+def test_a_mistake_parks_the_run_until_it_is_mended(test, mistake, error):
+    broken.add(mistake)
+    run = test.client.start(mistaken, mistake, mistake)
+    with pytest.raises(isx.RunPending, match=error):
+        run.result()
+    broken.clear()
+    test.isxctl("handler", "retry", "mistaken", "--key", mistake)
+    assert (run.result(), done(f"{mistake} ")) == ("mended", ["first"])
+
+
+def version(*names, patch=None):
+    changed = isx.App()
+
+    @changed.workflow
+    async def changing(flow: isx.Flow):
+        for name in names:
+            if name != patch or flow.patched(name):
+                await (flow.signal(name) if name.startswith("wait") else flow.step(do, f"{flow.key} {name}", name=name))
+
+    return changed
+
+
+def test_changed_code_parks_a_run_and_a_patch_does_not(test):
+    def retry_with(*names, **options):
+        test.deploy(version(*names, **options))
+        test.isxctl("handler", "retry", "changing")
+        test.settle()
+        return old.status()
+
+    test.deploy(version("a", "b", "wait1", "wait2"))
+    old = test.client.start("changing", "old")
+    test.settle()
+    test.deploy(version("a", "new", "b", "wait1", "wait2"))
+    old.signal("wait1")
+    with pytest.raises(isx.RunPending, match=r"has step b \(operation 2\), but the code has step new"):
+        old.result()
+    assert "parked" in test.isxctl("why", "changing/old")
+    assert "has step b (operation 2), but the code has signal wait1" in retry_with("a", "wait1").error
+    assert "but the code has ended" in retry_with("a").error
+    assert retry_with("a", "new", "b", "wait1", "wait2", patch="new").waiting == "signal wait2"
+    new = test.client.start("changing", "new")
+    test.settle()
+    test.deploy(version("a", "new", "b", "wait1", "wait2", patch="new"))
+    for run in old, new:
+        run.signal("wait1")
+        run.signal("wait2")
+        run.result()
+    assert (done("old "), done("new ")) == (["a", "b"], ["a", "new", "b"])
+    test.deploy(app)
+
+
+def test_the_timeline_and_the_commands_explain_a_run(test):
+    test.isxctl("service", "set", "saga", "--keep-history", "1d")
+    test.isxctl("workflow", "start", "saga", "told", "--data", '"b"')
+    test.settle()
+    assert "waits for signal approve until" in test.isxctl("why", "saga/told")
+    test.isxctl("workflow", "signal", "saga", "told", "approve", "--data", "1.10")
+    assert test.isxctl("workflow", "result", "saga", "told").strip() == "1.1"
+    actions = [entry.action for entry in test.client.service("saga").timeline("told")]
+    assert actions[::-1] == ["start", "step do", "step do, wait approve", "signal", "complete"]
+    shown = json.loads(test.isxctl("workflow", "show", "saga", "told", "--last", "2", "-o", "json"))
+    assert (shown["from"], [entry["kind"] for entry in shown["entries"]]) == (3, ["wait", "signal"])
+    with pytest.raises(isx.NotApplied, match="is a workflow"):
+        test.client.service("saga").put("told", {"state": "running"})
+    with pytest.raises(isx.NotApplied, match="not a workflow"):
+        test.client.start("stock", "s")
