@@ -32,6 +32,7 @@ class Branch:
         self.operations = 0
         self.steps: dict[str, int] = {}
         """How many steps of each name it has begun."""
+        self.compensations = 0
         self.is_shielded = False
         self.is_compensation: bool = parent is not None and parent.is_compensation
         self.cancellation: str | None = None
@@ -46,6 +47,11 @@ class Branch:
     def next_id(self) -> str:
         self.operations += 1
         return f"{self.path}{self.operations}"
+
+    def next_compensation_id(self) -> str:
+        """It follows from where the compensation is registered, so its steps' keys do not depend on the later ones."""
+        self.compensations += 1
+        return f"c{self.path.replace('.', 'x')}{self.compensations}"
 
     def raise_if_cancelled(self) -> None:
         if (reason := self.cancellation) is not None:
@@ -137,8 +143,8 @@ class Scheduler:
 class Group:
     """The branches of one `gather`, `race`, `map` or `shield`. The first failure cancels the others."""
 
-    def __init__(self, parent: Branch, *, is_race: bool = False) -> None:
-        self.parent, self._id, self._is_race = parent, parent.next_id(), is_race
+    def __init__(self, parent: Branch, *, is_race: bool = False, id: str | None = None) -> None:
+        self.parent, self._id, self._is_race = parent, id or parent.next_id(), is_race
         self.running: dict[Branch, None] = {}
         self.results: dict[int, Any] = {}
         self.error: BaseException | None = None

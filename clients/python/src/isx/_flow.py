@@ -123,7 +123,7 @@ class Flow:
         """Tells this run from others of the same key."""
         self._unawaited: dict[object, str] = {}
         """Operations that have not begun, with their labels. That of a compensation is empty."""
-        self._compensations: list[Awaitable[Any]] = []
+        self._compensations: list[tuple[str, Awaitable[Any]]] = []
 
     def now(self) -> datetime:
         """The cluster's time when the last operation ended. A replay gets the same."""
@@ -318,16 +318,16 @@ class Flow:
 
     def shield(self, branch: Awaitable[T]) -> Operation[T]:
         """Run an operation or a coroutine to its end. A cancellation is raised by the next operation instead."""
-        return Operation(self, "shield", lambda parent: _shielded(parent, branch, is_compensation=False))
+        return Operation(self, "shield", lambda parent: _shielded(parent, branch))
 
     def compensate(self, undo: Awaitable[Any]) -> None:
         """Keep an operation or a coroutine, to run if the run fails or is cancelled. The last one runs first."""
-        self._branch()
+        branch = self._branch()
         if not inspect.isawaitable(undo):
             raise TypeError("flow.compensate takes an operation that is not awaited, such as flow.step(undo, key)")
         if undo in self._unawaited:
             self._unawaited[undo] = ""
-        self._compensations.append(undo)
+        self._compensations.append((branch.next_compensation_id(), undo))
 
     def continue_as_new(self, input: object = None) -> NoReturn:
         """Start the function again with this input and an empty journal. Signals that were not taken are kept."""
@@ -399,16 +399,16 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
     except Refuse as error:
         ending = ending_of(error)
         while flow._compensations:
-            undo = flow._compensations.pop()
+            id, undo = flow._compensations.pop()
             try:
-                await Operation(flow, "", partial(_shielded, awaitable=undo, is_compensation=True))
+                await Operation(flow, "", partial(_shielded, awaitable=undo, compensation_id=id))
             except Refuse as failure:
                 ending = {"then": "fail", "error": f"{ending['error']}; a compensation failed: {failure}"}
     else:
         if label := next(filter(None, flow._unawaited.values()), None):
             raise RuntimeError(f"{label} was never awaited")
     finally:
-        for undo in flow._compensations:
+        for _, undo in flow._compensations:
             discard(undo)
     root = flow._branch()
     for number, holder in execution.held.items():
@@ -417,10 +417,9 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
 
 
 def _as_main(root: Branch, coroutine: Awaitable[T]) -> Waiting[T]:
-    """The function's operations are numbered from 1, and the compensations follow them."""
+    """The function's operations are numbered from 1."""
     group = Group(root)
-    main = group.spawn(0, coroutine)
-    main.path, root.path = "", "c"
+    group.spawn(0, coroutine).path = ""
     yield from group.join()
     return cast(T, group.results[0])
 
@@ -439,11 +438,11 @@ def _run_all(parent: Branch, branches: tuple[Awaitable[Any], ...], is_race: bool
     return group
 
 
-def _shielded(parent: Branch, awaitable: Awaitable[T], is_compensation: bool) -> Waiting[T]:
-    group = Group(parent)
+def _shielded(parent: Branch, awaitable: Awaitable[T], compensation_id: str | None = None) -> Waiting[T]:
+    group = Group(parent, id=compensation_id)
     branch = group.spawn(0, awaitable)
     branch.is_shielded = True
-    branch.is_compensation |= is_compensation
+    branch.is_compensation |= compensation_id is not None
     yield from group.join()
     return cast(T, group.results[0])
 

@@ -8,6 +8,8 @@ import isx
 import pytest
 
 DIST = cluster.REPO / "target/clients/dist"
+# For `isx.testing.cluster`.
+os.environ["ISX_BIN"] = str(cluster.BIN)
 
 
 @pytest.fixture(scope="session")

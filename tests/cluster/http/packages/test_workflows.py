@@ -7,7 +7,6 @@ from collections import Counter
 from dataclasses import dataclass
 from datetime import timedelta
 
-import cluster
 import isx
 import pytest
 from waiting import until
@@ -65,6 +64,17 @@ async def saga(flow: isx.Flow, last: str):
         flow.compensate(flow.step(do, f"{flow.key} undo {part.replace('refuse', 'b')}", retry=isx.Retry(attempts=2)))
         await flow.step(do, f"{flow.key} {part}", retry=isx.Retry(attempts=3, backoff=60))
     return await flow.signal("approve", timeout=timedelta(days=2))
+
+
+@app.workflow
+async def booking(flow: isx.Flow):
+    async def book(part):
+        flow.compensate(flow.step(do, f"{flow.key} undo {part}"))
+        await flow.step(do, f"{flow.key} {part}", retry=isx.Retry(attempts=1))
+
+    await flow.gather(book("in a branch"))
+    for part in "abc":
+        await book(part)
 
 
 @app.workflow
@@ -168,10 +178,8 @@ async def mistaken(flow: isx.Flow, mistake: str):
 
 @pytest.fixture(scope="module")
 def test():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("ISX_BIN", str(cluster.BIN))
-        with isx.testing.cluster(app) as test:
-            yield test
+    with isx.testing.cluster(app) as test:
+        yield test
 
 
 def test_a_key_is_started_once_and_keeps_early_signals(test):
@@ -388,3 +396,17 @@ def test_the_timeline_and_the_commands_explain_a_run(test):
         test.client.service("saga").put("told", {"state": "running"})
     with pytest.raises(isx.NotApplied, match="not a workflow"):
         test.client.start("stock", "s")
+
+
+def test_the_key_of_a_compensation_does_not_depend_on_later_ones(test):
+    """After a restore, a run can fail at another place than it did in the lost cluster."""
+    keys = []
+    for fails_at in "b", "c":
+        calls.clear()
+        broken.clear()
+        broken.add(f"keys {fails_at}")
+        with isx.testing.cluster(app) as restored:
+            assert restored.client.start(booking, "keys").status(wait=20).state == "failed"
+        keys.append(dict(calls))
+    broken.clear()
+    assert keys[0].items() < keys[1].items() and len(set(keys[1].values())) == len(keys[1]) == 8
