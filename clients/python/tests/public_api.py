@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 SOURCE = Path(__file__).parents[1] / "src/isx"
+SUBMODULES = ["testing"]
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -94,11 +95,21 @@ def exported(modules: dict[str, list[ast.stmt]]) -> list[str]:
 
 def facts(sources: list[str]) -> list[str]:
     modules = by_name([node for source in sources for node in ast.parse(source).body])
-    return sorted({fact for name in exported(modules) for fact in facts_of(name, modules[name], modules)})
+    names = [name for name in exported(modules) if name not in SUBMODULES]
+    return sorted({fact for name in names for fact in facts_of(name, modules[name], modules)})
 
 
 def current() -> list[str]:
-    return facts([file.read_text() for file in sorted(SOURCE.rglob("*.py"))])
+    trees = {file.stem: ast.parse(file.read_text()) for file in sorted(SOURCE.rglob("*.py"))}
+    imports = [node for node in trees["__init__"].body if isinstance(node, ast.ImportFrom)]
+    homes = {name.name: node.module for node in imports for name in node.names}
+    # Another module may have a definition of its own with an exported name.
+    sources = [
+        "\n".join(ast.unparse(node) for node in tree.body if homes.get(name_of(node) or "", module) == module)
+        for module, tree in trees.items()
+        if module not in SUBMODULES
+    ]
+    return facts(sources) + [f"{name}.{fact}" for name in SUBMODULES for fact in facts([ast.unparse(trees[name])])]
 
 
 if __name__ == "__main__":
