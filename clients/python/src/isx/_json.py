@@ -5,12 +5,14 @@ import json
 import re
 import secrets
 import sys
-from collections.abc import Mapping
-from datetime import date, datetime
+from collections.abc import Iterable, Mapping
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, TypeAlias
 from uuid import UUID
+
+import msgspec
 
 Number: TypeAlias = int | float | Decimal
 Object: TypeAlias = dict[str, Any]
@@ -43,7 +45,7 @@ def fields_of(value: object) -> Mapping[str, object] | None:
         return None
     if dataclasses.is_dataclass(value):
         pairs = ((field.name, getattr(value, field.name)) for field in dataclasses.fields(value))
-        return {name: member for name, member in pairs if member is not None}
+        return {name: spelled(member) for name, member in pairs if member is not None}
     if dump := getattr(value, "model_dump", None):
         # pydantic's JSON mode would turn a Decimal into a string, so it gets only the values that are unknown here.
         members = _fall_back(dump(by_alias=True, exclude_none=True))
@@ -51,7 +53,29 @@ def fields_of(value: object) -> Mapping[str, object] | None:
     return None
 
 
+def spelled(value: object) -> object:
+    """A model's member, with the types that only its annotation can bring back in the form that msgspec reads."""
+    if isinstance(value, dict):
+        return {_name(name): spelled(item) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [spelled(item) for item in value]
+    if isinstance(value, set | frozenset):
+        return in_order(map(spelled, value))
+    return msgspec.to_builtins(value) if isinstance(value, bytes | time | timedelta) else value
+
+
+def in_order(items: Iterable[object]) -> list[object]:
+    """A set has another order in each process, and equal values must have equal JSON."""
+    return sorted(items, key=dumps)
+
+
+def _name(name: object) -> object:
+    return msgspec.to_builtins(name) if isinstance(name, Enum | UUID | date) else name
+
+
 def _fall_back(value: object) -> object:
+    if isinstance(value, set | frozenset):
+        return in_order(map(_fall_back, value))
     if isinstance(value, dict):
         return {_pydantic_json(name): _fall_back(item) for name, item in value.items()}
     if isinstance(value, list | tuple):

@@ -3,19 +3,21 @@
 import dataclasses
 import inspect
 import typing
+import weakref
 from collections.abc import Callable, Mapping
+from decimal import Decimal
 from typing import Any
 
 import msgspec
 
-from ._json import _fall_back, dumps
+from ._json import _fall_back, dumps, in_order, spelled
 
-_hints: dict[object, dict[str, Any]] = {}
+_hints: weakref.WeakKeyDictionary[object, dict[str, Any]] = weakref.WeakKeyDictionary()
 
 
 def to_json(value: object) -> str:
     """Like `dumps`, but it keeps a model's fields that are None, so the value comes back as it was."""
-    return dumps(_plain(value))
+    return dumps(spelled(_plain(value)))
 
 
 def from_json(value: object, kind: Any) -> Any:
@@ -30,25 +32,36 @@ def from_json(value: object, kind: Any) -> Any:
 
 def hints_of(function: Callable[..., Any], is_strict: bool = False) -> dict[str, Any]:
     """The function's annotations. One that cannot be evaluated counts as missing, unless `is_strict` is set."""
-    function = inspect.unwrap(function)
-    code = getattr(function, "__code__", None)
-    if code is not None and (is_strict or code not in _hints):
-        _hints[code] = {}
+    function = inspect.unwrap(getattr(function, "__func__", function))
+    if not inspect.isfunction(function):
+        return {}
+    if is_strict or (hints := _hints.get(function)) is None:
+        hints = {}
         for name, annotation in function.__annotations__.items():
             holder = type("Holder", (), {"__annotations__": {name: annotation}})
             try:
-                _hints[code] |= typing.get_type_hints(holder, function.__globals__, {}, include_extras=True)
+                hints |= typing.get_type_hints(holder, function.__globals__, {}, include_extras=True)
             except (NameError, TypeError, AttributeError) as error:
                 if is_strict:
                     text = f"cannot evaluate the annotation {annotation!r} of {function.__name__}: {error}"
                     raise TypeError(
                         f"{text}; define the type at the top level of the module, before the function"
                     ) from None
-    return _hints.get(code, {})
+        _hints[function] = hints
+    return hints
+
+
+def _has_decimal(value: object) -> bool:
+    if isinstance(value, dict | list):
+        return any(map(_has_decimal, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, Decimal)
 
 
 def _to_model(kind: Any, value: object) -> object:
     if hasattr(kind, "model_validate_json"):
+        # pydantic reads each fraction in JSON as a float, which would round this one.
+        if _has_decimal(value):
+            return kind.model_validate(value, strict=False)
         return kind.model_validate_json(dumps(value))
     if isinstance(value, kind):
         return value
@@ -58,7 +71,9 @@ def _to_model(kind: Any, value: object) -> object:
 def _plain(value: object) -> object:
     if value is None or isinstance(value, str | int | float):
         return value
-    if isinstance(value, list | tuple | set | frozenset):
+    if isinstance(value, set | frozenset):
+        return in_order(spelled(_plain(item)) for item in value)
+    if isinstance(value, list | tuple):
         return [_plain(item) for item in value]
     if isinstance(value, Mapping):
         return {name: _plain(item) for name, item in value.items()}

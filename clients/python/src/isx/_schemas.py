@@ -1,14 +1,17 @@
 """Derives a service's schema from Python types, and writes it as TOML."""
 
+import functools
+import importlib
 import json
 import re
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
-import msgspec
+from msgspec import NODEFAULT
+from msgspec import inspect as types
 
-from ._json import Object, dumps, loads
+from ._json import Object, dumps, loads, spelled
 
 _NESTING_MAX = 7
 _BOUNDS = {
@@ -18,12 +21,25 @@ _BOUNDS = {
     "list": {"minItems": "min_length", "maxItems": "max_length"},
     "map": {"maxProperties": "max_length"},
 }
+_SCALARS: dict[type, Object] = {
+    types.NoneType: {"type": "null"},
+    types.BoolType: {"type": "boolean"},
+    types.IntType: {"type": "integer"},
+    types.FloatType: {"type": "number"},
+    types.DecimalType: {"type": "number"},
+    types.DateTimeType: {"type": "string", "format": "date-time"},
+    **{
+        kind: {"type": "string"}
+        for kind in (types.DateType, types.TimeType, types.TimeDeltaType, types.UUIDType, types.BytesType)
+    },
+}
+_LIMITS = {"ge": "minimum", "le": "maximum", "gt": "exclusiveMinimum", "lt": "exclusiveMaximum"}
 
 
 def type_of(kind: Any, place: str, with_defaults: bool = False) -> Object:
     """The type in a schema's terms. What those cannot express is `json`, which only the code checks."""
     try:
-        schema = msgspec.json.schema(kind, schema_hook=_model_schema)
+        schema = _json_schema(types.type_info(kind), ())
     except TypeError as error:
         raise TypeError(f"{place}: {error}") from None
     return _convert(schema, {}, place, 0, with_defaults)
@@ -33,6 +49,11 @@ def fields_of_type(kind: Any, place: str, *, with_defaults: bool) -> Object | No
     """None unless the type is an object with named members."""
     fields: Object | None = type_of(kind, place, with_defaults).get("fields")
     return fields
+
+
+def is_object(kind: Any, place: str) -> bool:
+    """Whether it can be a message's data, which is always an object."""
+    return type_of(kind, place)["type"] in ("object", "map", "json")
 
 
 def merged(base: Mapping[str, Any], extra: Mapping[str, Any]) -> Object:
@@ -82,22 +103,80 @@ def _value(value: object) -> str:
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f") if isinstance(value, str) else dumps(value)
 
 
-def _model_schema(kind: Any) -> Object:
-    if not hasattr(kind, "model_json_schema"):
-        raise NotImplementedError
-    schema: Object = kind.model_json_schema()
-    return schema
+def _json_schema(info: types.Type, outer: tuple[type, ...]) -> Object:
+    """As much of a JSON Schema as `_convert` reads. msgspec's own does not tell a datetime from a string."""
+
+    def limits(**names: str) -> Object:
+        return {to: limit for name, to in names.items() if (limit := getattr(info, name, None)) is not None}
+
+    lengths = limits(min_length="minItems", max_length="maxItems")
+    match info:
+        case types.Metadata():
+            return _json_schema(info.type, outer)
+        case types.UnionType():
+            return {"anyOf": [_json_schema(option, outer) for option in info.types]}
+        case types.LiteralType():
+            return {"enum": list(info.values)}
+        case types.EnumType():
+            return {"enum": [member.value for member in info.cls]}
+        case types.CollectionType():
+            return {"type": "array", "items": _json_schema(info.item_type, outer)} | lengths
+        case types.TupleType():
+            return {"type": "array", "minItems": len(info.item_types), "maxItems": len(info.item_types)}
+        case types.DictType():
+            items = _json_schema(info.value_type, outer)
+            return {"type": "object", "additionalProperties": items} | limits(max_length="maxProperties")
+        case types.DataclassType() | types.TypedDictType() if info.cls not in outer:
+            members = {
+                field.name: _json_schema(field.type, (*outer, info.cls))
+                | ({} if field.default is NODEFAULT else {"default": _default(field.default)})
+                for field in info.fields
+            }
+            return {"type": "object", "properties": members, "required": [f.name for f in info.fields if f.required]}
+        case types.CustomType(cls=model) if hasattr(model, "model_json_schema"):
+            return dict(model.model_json_schema(schema_generator=_pydantic_generator()))
+        case types.CustomType() | types.StructType() if info.cls is not object:
+            raise TypeError(f"JSON cannot hold a value of type {info.cls.__name__}")
+        case types.StrType():
+            return {"type": "string"} | limits(min_length="minLength", max_length="maxLength")
+    return _SCALARS.get(type(info), {}) | limits(**_LIMITS)
+
+
+def _default(value: object) -> Any:
+    return loads(dumps(spelled(value)).encode(), decimals=True)
+
+
+@functools.cache
+def _pydantic_generator() -> Any:
+    """Describes a model as `dumps` writes it: a Decimal is a number, and computed fields are included."""
+    base: Any = importlib.import_module("pydantic.json_schema").GenerateJsonSchema
+
+    class Generator(base):  # type: ignore[misc]
+        def decimal_schema(self, schema: Object) -> Object:
+            return {"type": "number"} | {to: schema[name] for name, to in _LIMITS.items() if name in schema}
+
+        def model_fields_schema(self, schema: Object) -> Any:
+            result = super().model_fields_schema(schema)
+            for field in schema.get("computed_fields", []):
+                name = field.get("alias", field["property_name"])
+                result["properties"][name] = self.generate_inner(field["return_schema"])
+            return result
+
+        def encode_default(self, default: object) -> Any:
+            try:
+                return _default(default)
+            except TypeError:
+                return super().encode_default(default)
+
+    return Generator
 
 
 def _convert(schema: Object, definitions: Object, place: str, depth: int, with_defaults: bool) -> Object:
     definitions = definitions | schema.get("$defs", {})
     if "$ref" in schema:
-        rest = {name: value for name, value in schema.items() if name != "$ref"}
-        return _convert(definitions[schema["$ref"].rpartition("/")[2]] | rest, definitions, place, depth, with_defaults)
-    kinds = [option.get("type") for option in schema.get("anyOf", [])]
-    # These are the two spellings of a Decimal.
-    if schema.get("format") == "decimal" or (kinds == ["number", "string"] and "pattern" in schema["anyOf"][1]):
-        return {"type": "number"}
+        name, rest = schema["$ref"].rpartition("/")[2], {k: v for k, v in schema.items() if k not in ("$ref", "$defs")}
+        # A type that contains itself is `json` there.
+        return _convert(definitions[name] | rest, definitions | {name: {}}, place, depth, with_defaults)
     values = [schema["const"]] if "const" in schema else schema.get("enum")
     if values and all(isinstance(value, str) for value in values):
         return {"type": "enum", "values": values}
@@ -137,7 +216,6 @@ def _members(schema: Object, definitions: Object, place: str, depth: int, with_d
         if is_required:
             field["required"] = True
         elif with_defaults and default is not None:
-            is_decimal = field["type"] == "number" and isinstance(default, str)
-            field["default"] = loads(default.encode(), decimals=True) if is_decimal else default
+            field["default"] = default
         fields[name] = field
     return fields
