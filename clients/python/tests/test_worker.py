@@ -57,16 +57,19 @@ def worker_for(function, *replies, **options):
     return worker
 
 
-@contextmanager
 def serving(function, *replies, **options):
-    worker = worker_for(function, *replies, **options)
+    return running(worker_for(function, *replies, **options))
+
+
+@contextmanager
+def running(worker):
     with ThreadPoolExecutor(1) as thread:
-        running = thread.submit(worker.run)
+        served = thread.submit(worker.run)
         try:
             yield
         finally:
             worker.stop()
-            running.result(30)
+            served.result(30)
 
 
 def outcomes_of(function, *data, **options):

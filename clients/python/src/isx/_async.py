@@ -11,10 +11,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from datetime import datetime, timedelta
 from typing import Any, Generic, Self, TypeVar, Unpack, cast, overload
 
-from msgspec import convert
+from msgspec import convert, structs
 
 from ._bulk import Batch, get_many
-from ._calls import POLL_SECONDS, AsyncCallHandle, check_wait
+from ._calls import POLL_SECONDS, AsyncCallHandle, check_wait, with_reply_type
 from ._commit import Commit, HandlerCall
 from ._entities import EntityType
 from ._errors import (
@@ -217,7 +217,7 @@ class AsyncService(Generic[D, Input, Patch]):
         self, key: Any, handler: str = "", data: Any = None, **options: Unpack[CallOptions]
     ) -> CallResult[Any]:
         check_names(options, CallOptions)
-        key, handler, data = self._call_parts(key, handler, data)
+        kind, (key, handler, data) = getattr(key, "reply_type", Any), self._call_parts(key, handler, data)
         wait, parameters = (
             reply_wait(options.get("wait", 20)),
             {"deadlineSeconds": deadline_seconds(options.get("deadline"))},
@@ -226,11 +226,12 @@ class AsyncService(Generic[D, Input, Patch]):
         request = write_request("POST", path, {} if data is None else data, {**options, "wait": wait}, decode_call)
         request.headers["prefer"] = f"wait={wait}"
         try:
-            return await self._call([key], request)
+            known = await self._call([key], request)
         except UnknownOutcome as unknown:
             # `resolve` returns the result of a write. The caller repeats a call with its idempotency key instead.
             unknown._retry = None
             raise
+        return structs.replace(known, reply=from_json(known.reply, kind)) if known.state == "replied" else known
 
     @overload
     async def invoke(self, key: HandlerCall[R], /, *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R: ...
@@ -245,7 +246,7 @@ class AsyncService(Generic[D, Input, Patch]):
         kind = getattr(key, "reply_type", Any)
         deadline, (key, handler, data) = time.monotonic() + check_wait(wait), self._call_parts(key, handler, data)
         known = await self.call(key, handler, data, wait=math.ceil(min(wait, POLL_SECONDS)), **options)
-        return from_json(await self.call_handle(key, known.request)._finish(known, deadline), kind)
+        return await with_reply_type(self.call_handle(key, known.request), kind)._finish(known, deadline)
 
     @overload
     async def submit(self, key: HandlerCall[R], /, **options: Unpack[SubmitOptions]) -> AsyncCallHandle[R]: ...
@@ -257,8 +258,9 @@ class AsyncService(Generic[D, Input, Patch]):
         self, key: Any, handler: str = "", data: Any = None, **options: Unpack[SubmitOptions]
     ) -> AsyncCallHandle[Any]:
         check_names(options, SubmitOptions)
-        key, handler, data = self._call_parts(key, handler, data)
-        return self.call_handle(key, (await self.call(key, handler, data, wait=0, **options)).request)
+        kind, (key, handler, data) = getattr(key, "reply_type", Any), self._call_parts(key, handler, data)
+        queued = await self.call(key, handler, data, wait=0, **options)
+        return with_reply_type(self.call_handle(key, queued.request), kind)
 
     def call_handle(self, key: str, request: str) -> AsyncCallHandle[Any]:
         return AsyncCallHandle(self, key, request)

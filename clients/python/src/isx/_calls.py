@@ -7,9 +7,10 @@ import contextlib
 import math
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Generic, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from ._errors import IsxError, Refused, Unavailable, unknown_outcome
+from ._models import from_json
 from ._requests import path_of
 from ._results import CallResult, R
 from ._transport import Request
@@ -17,6 +18,8 @@ from ._transport import Request
 if TYPE_CHECKING:
     from ._async import AsyncService
     from ._sync import Service
+
+Handle = TypeVar("Handle", bound="AsyncCallHandle[Any] | CallHandle[Any]")
 
 # A parked call is noticed after one request, which waits this long.
 POLL_SECONDS = 1
@@ -48,6 +51,8 @@ def check_wait(wait: float) -> float:
 class AsyncCallHandle(Generic[R]):
     """`CallHandle` for asyncio."""
 
+    _reply_type: Any = Any
+
     def __init__(self, service: AsyncService[Any, Any, Any], key: str, request: str) -> None:
         self._service, self.key, self.request = service, key, request
 
@@ -74,7 +79,7 @@ class AsyncCallHandle(Generic[R]):
             if known is None:
                 raise unknown_outcome(IsxError(f"{self._name()} is unknown, or its reply has expired"), None, None)
         if known.state == "replied":
-            return cast(R, known.reply)
+            return cast(R, from_json(known.reply, self._reply_type))
         pending = CallPending(f"{self._name()} has no reply yet" + (f": {known.cause}" if known.cause else ""))
         pending.handle, pending.key, pending.request = self, self.key, self.request
         pending.cause, pending.parked = known.cause, known.parked
@@ -86,6 +91,8 @@ class AsyncCallHandle(Generic[R]):
 
 class CallHandle(Generic[R]):
     """A call that was queued. `service.call_handle(key, request)` makes another handle of it, in any process."""
+
+    _reply_type: Any = Any
 
     def __init__(self, service: Service[Any, Any, Any], key: str, request: str) -> None:
         self._service, self.key, self.request = service, key, request
@@ -101,7 +108,12 @@ class CallHandle(Generic[R]):
 
     @property
     def _async(self) -> AsyncCallHandle[R]:
-        return AsyncCallHandle(self._service._async, self.key, self.request)
+        return with_reply_type(AsyncCallHandle[R](self._service._async, self.key, self.request), self._reply_type)
+
+
+def with_reply_type(handle: Handle, kind: Any) -> Handle:
+    handle._reply_type = kind
+    return handle
 
 
 @contextlib.contextmanager
@@ -109,5 +121,5 @@ def blocking_handles(service: Service[Any, Any, Any]) -> Iterator[None]:
     try:
         yield
     except CallPending as pending:
-        pending.handle = CallHandle(service, pending.key, pending.request)
+        pending.handle = with_reply_type(CallHandle(service, pending.key, pending.request), pending.handle._reply_type)
         raise

@@ -6,6 +6,8 @@ import inspect
 import typing
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from datetime import datetime
+from types import NoneType
 from typing import Any, Generic, TypeVar, cast, overload
 
 from msgspec import structs
@@ -15,7 +17,7 @@ from ._handling import HandlerEntity, HandlerMessage, LeasedMessage, Refuse
 from ._json import Object, dumps, loads
 from ._models import from_json, hints_of
 from ._results import D, R
-from ._schemas import fields_of_type, merged
+from ._schemas import fields_of_type, is_object, merged
 
 Data = TypeVar("Data")
 
@@ -56,7 +58,7 @@ class EntityType(Generic[D]):
     def __init__(self, model: type[D], name: str, extra: Object) -> None:
         self.model, self.name, self._extra = model, name, extra
         if (fields := fields_of_type(model, model.__name__, with_defaults=True)) is None:
-            raise TypeError(f"{model.__name__} must be a dataclass or a pydantic model")
+            raise TypeError(f"{model.__name__} must be a dataclass, or a pydantic model that allows no extra fields")
         self._fields = fields
         self._handlers: Object = {}
         self._functions: dict[str, Callable[[HandlerEntity[Any], HandlerMessage[Any]], Any]] = {}
@@ -87,6 +89,8 @@ class EntityType(Generic[D]):
             if (typing.get_origin(message) or message) not in (HandlerMessage, Any):
                 raise TypeError(f"annotate the message of {self.name}.{action} as isx.HandlerMessage[YourData]")
             data = next(iter(typing.get_args(message)), Any)
+            if not any(key.startswith("on_") for key in settings) and not is_object(data, f"{self.name}.{action}"):
+                raise TypeError(f"the data of {self.name}.{action} must be a model, a dict or None, not {data}")
             table = {key.removesuffix("_"): value for key, value in settings.items()}
             if not any(key.startswith("on_") for key in table):
                 for key, kind in ("params", data), ("reply", reply):
@@ -104,7 +108,7 @@ class EntityType(Generic[D]):
     def _adapt(self, function: Callable[..., Any], kind: Any) -> Callable[[HandlerEntity[Any], Any], Any]:
         def typed(message: LeasedMessage) -> LeasedMessage:
             try:
-                structs.force_setattr(message, "data", from_json(message.data, kind))
+                structs.force_setattr(message, "data", None if kind is NoneType else from_json(message.data, kind))
             except ValueError as error:
                 raise Refuse(f"the data is invalid: {error}") from None
             return message
@@ -163,6 +167,8 @@ def _changed(stored: Any, before: Any, after: Any) -> Any:
     """Applies a model's changes to its document, which may have fields that only newer code knows."""
     if dumps(before) == dumps(after):
         return stored
+    if isinstance(before, list) and isinstance(after, list) and _agrees(stored, before):
+        return _changed_items(stored, before, after)
     if not all(isinstance(value, dict) for value in (stored, before, after)):
         return after
     kept = {name: value for name, value in stored.items() if name in after or name not in before}
@@ -170,3 +176,36 @@ def _changed(stored: Any, before: Any, after: Any) -> Any:
     return kept | {
         name: _changed(stored[name], before[name], new) if name in known else new for name, new in after.items()
     }
+
+
+def _agrees(stored: Any, known: Any) -> bool:
+    """False if the model has changed what it read, as a set or a validator that sorts does."""
+    if isinstance(known, dict) and isinstance(stored, dict):
+        return all(_agrees(stored[name], value) for name, value in known.items() if name in stored)
+    if isinstance(known, list) and isinstance(stored, list):
+        return len(stored) == len(known) and all(map(_agrees, stored, known))
+    try:
+        return bool(stored == known or datetime.fromisoformat(stored) == datetime.fromisoformat(known))
+    except (TypeError, ValueError):
+        return False
+
+
+def _changed_items(stored: list[Any], before: list[Any], after: list[Any]) -> list[Any]:
+    """An item keeps its unknown fields if it is unchanged, or changed in its place in a list of the same length."""
+    if not any(isinstance(item, dict | list) for item in stored):
+        return after
+    old, new = [dumps(item) for item in before], [dumps(item) for item in after]
+    in_place = {index for index, text in enumerate(new) if len(old) == len(new) and old[index] == text}
+    unclaimed: dict[str, list[int]] = {}
+    for index in sorted(set(range(len(old))) - in_place, reverse=True):
+        unclaimed.setdefault(old[index], []).append(index)
+    sources = {index: index for index in in_place}
+    for index, text in enumerate(new):
+        if index not in sources and unclaimed.get(text):
+            sources[index] = unclaimed[text].pop()
+    if len(old) == len(new):
+        sources |= {index: index for left in unclaimed.values() for index in left if index not in sources}
+    return [
+        _changed(stored[sources[index]], before[sources[index]], item) if index in sources else item
+        for index, item in enumerate(after)
+    ]

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any, Generic, Self, Unpack, cast, overload
 
 from ._async import AsyncClient, AsyncService, Input, Patch, T, key_list
-from ._calls import CallHandle, blocking_handles
+from ._calls import CallHandle, blocking_handles, with_reply_type
 from ._commit import Commit, HandlerCall
 from ._entities import EntityType
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
@@ -240,7 +240,7 @@ class Service(Generic[D, Input, Patch]):
     ) -> CallHandle[Any]:
         """Queue a call, and return without waiting for its handler."""
         handle = self._run(self._async.submit(key, handler, data, **options))
-        return self.call_handle(handle.key, handle.request)
+        return with_reply_type(self.call_handle(handle.key, handle.request), handle._reply_type)
 
     def call_handle(self, key: str, request: str) -> CallHandle[Any]:
         """The handle of an earlier call, by its request id or its idempotency key."""
