@@ -1,28 +1,36 @@
-"""The handlers of a payment. Each may run twice, so each passes the order's idempotency key to the provider."""
+"""The steps that call the payment provider at $PROVIDER. Each may run twice, so each sends its idempotency key."""
 
 import json
+import os
 from contextlib import closing
 from http.client import HTTPConnection
-from typing import Any
 
 import isx
 
-STATUSES = {"authorize": "authorized", "capture": "captured", "void": "voided"}
+# This retries for a day while the provider is down.
+PATIENT = isx.Retry(attempts=20_000, max_backoff=5)
 
 
-class Payments:
-    def __init__(self, address: str) -> None:
-        self.address = address
+def authorize(payment: str, amount: int) -> None:
+    post("authorize", payment, amount)
 
-    def handle(self, payment: isx.HandlerEntity[Any], message: isx.HandlerMessage[Any]) -> None:
-        body = json.dumps({"order": payment.key, "amount": message.data.get("amount")})
-        with closing(HTTPConnection(self.address, timeout=10)) as provider:
-            provider.request("POST", f"/{message.handler}", body, {"Idempotency-Key": message["key"]})
-            response = provider.getresponse()
-            text = response.read().decode()
-        if response.status == 402:
-            raise isx.Refuse(text)
-        if response.status != 200:
-            # isx retries after any other error.
-            raise ConnectionError(f"the provider answered {response.status}: {text}")
-        payment.state = {"key": message["key"], "status": STATUSES[message.handler]}
+
+def capture(payment: str, amount: int) -> None:
+    post("capture", payment, amount)
+
+
+def void(payment: str) -> None:
+    post("void", payment, 0)
+
+
+def post(action: str, payment: str, amount: int) -> None:
+    body = json.dumps({"payment": payment, "amount": amount})
+    with closing(HTTPConnection(os.environ["PROVIDER"], timeout=10)) as provider:
+        provider.request("POST", f"/{action}", body, {"Idempotency-Key": isx.current_step().key})
+        response = provider.getresponse()
+        text = response.read().decode()
+    if response.status == 402:
+        raise isx.Refuse(text)
+    if response.status != 200:
+        # isx retries after any other error.
+        raise ConnectionError(f"the provider answered {response.status}: {text}")

@@ -1,4 +1,4 @@
-"""A mock of a payment provider on loopback. It keeps one charge per idempotency key, in memory."""
+"""A mock of a payment provider on loopback. It applies each idempotency key once, and keeps all in memory."""
 
 import contextlib
 import json
@@ -11,9 +11,9 @@ CARD_LIMIT = 1000
 
 @dataclass
 class Charge:
-    order: str
-    amount: int = 0
     status: str = "new"
+    authorized: int = 0
+    captured: int = 0
 
 
 class Provider(ThreadingHTTPServer):
@@ -23,31 +23,35 @@ class Provider(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Request)
         self.address = f"127.0.0.1:{self.server_port}"
         self.charges: dict[str, Charge] = {}
+        self.keys: set[str] = set()
         self.lock = threading.Lock()
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
 
     def server_close(self) -> None:
         self.shutdown()
         super().server_close()
 
-    def apply(self, action: str, key: str, order: str, amount: int) -> tuple[int, str]:
+    def apply(self, action: str, key: str, payment: str, amount: int) -> tuple[int, str]:
         """A void is final. It also refunds a capture, and blocks an authorization that arrives later."""
-        charge = self.charges.setdefault(key, Charge(order))
-        match action, charge.status:
-            case "void", _:
-                charge.status = "voided"
-            case _, "voided":
-                return 402, "payment voided"
-            case "authorize", "new" if amount > CARD_LIMIT:
+        charge = self.charges.setdefault(payment, Charge())
+        if charge.status == "voided" and action != "void":
+            return 402, "payment voided"
+        if key in self.keys:
+            return 200, charge.status
+        match action:
+            case "authorize" if amount > CARD_LIMIT:
                 return 402, "card declined"
-            case "authorize", "new":
-                charge.amount, charge.status = amount, "authorized"
-            case "authorize", _:
-                pass
-            case "capture", "authorized" | "captured":
-                charge.status = "captured"
-            case _:
+            case "authorize":
+                charge.status, charge.authorized = "authorized", charge.authorized + amount
+            case "capture" if charge.captured + amount > charge.authorized:
                 return 402, "payment not authorized"
+            case "capture":
+                charge.status, charge.captured = "captured", charge.captured + amount
+            case "void":
+                charge.status, charge.authorized, charge.captured = "voided", 0, 0
+            case _:
+                return 404, "no such action"
+        self.keys.add(key)
         return 200, charge.status
 
 
@@ -67,3 +71,9 @@ class Request(BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *arguments: object) -> None:
         pass
+
+
+if __name__ == "__main__":
+    with Provider() as provider, contextlib.suppress(KeyboardInterrupt):
+        print(f"export PROVIDER={provider.address}", flush=True)
+        threading.Event().wait()

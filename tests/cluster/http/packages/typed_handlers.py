@@ -1,12 +1,17 @@
 """For `mypy --strict`, which also fails if an ignored line has no error."""
 
 import isx
-import workflow
-from schema import Client, shop_order_place, shop_order_timeout
+from schema import Client, TallyAddParameters, TallyAddReply, TallyDocument, tally_add, tally_slow
 
 
-def mistakes(client: Client, worker: isx.Worker) -> int:
-    worker.handler(shop_order_timeout)(workflow.place)  # type: ignore[arg-type]
-    client.shop_order.call(shop_order_place("k", {"amount": "1", "units": {}}))  # type: ignore[typeddict-item]
-    reply = client.shop_order.call(shop_order_place("k", {"amount": 1, "units": {}})).reply
-    return reply["payment_key"] if reply else 0  # type: ignore[return-value]
+def add(tally: isx.HandlerEntity[TallyDocument], message: isx.HandlerMessage[TallyAddParameters]) -> TallyAddReply:
+    tally.state["n"] += message.data["by"]
+    return {"n": tally.state["n"]}
+
+
+def mistakes(client: Client, worker: isx.Worker) -> str:
+    worker.handler(tally_add)(add)
+    worker.handler(tally_slow)(add)  # type: ignore[arg-type]
+    client.tally.call(tally_add("k", {"by": "1"}))  # type: ignore[typeddict-item]
+    reply = client.tally.call(tally_add("k", {"by": 1})).reply
+    return reply["n"] if reply else ""  # type: ignore[return-value]
