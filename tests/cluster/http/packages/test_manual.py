@@ -1,6 +1,8 @@
 """Runs the manual's Python and compiles its TypeScript. `test_projects.py` runs the tutorial."""
 
+import sys
 import threading
+import types
 
 import cluster
 import isx
@@ -9,6 +11,7 @@ from manual import blocks
 from waiting import until
 
 PAGES = ["README.md", "docs/clients.md", "clients/python/README.md", "clients/typescript/README.md"]
+APP_PAGES = ["docs/workflows.md", "docs/changing-workflows.md", "docs/applications.md"]
 WITHDRAW = """handler.withdraw.params.amount = { type = "integer", required = true }
 handler.withdraw.reply.balance = { type = "integer" }"""
 
@@ -27,7 +30,7 @@ def bank():
 def test_no_page_is_left_out():
     pages = [str(path.relative_to(cluster.REPO)) for path in cluster.REPO.glob("docs/**/*.md")]
     with_code = {page for page in pages if blocks(page, "(?:python|typescript)")}
-    assert with_code <= {*PAGES, "docs/app-tutorial.md"}
+    assert with_code <= {*PAGES, *APP_PAGES, "docs/app-tutorial.md", "docs/typescript-applications.md"}
 
 
 def test_the_python_examples_run(bank, monkeypatch, capsys):
@@ -61,6 +64,30 @@ def test_the_python_examples_run(bank, monkeypatch, capsys):
         for worker, thread in workers:
             worker.stop()
             thread.join()
+
+
+def run_pages(monkeypatch, *pages):
+    """Their blocks are one module, in which dataclasses can look up their annotations."""
+    module = types.ModuleType("page")
+    monkeypatch.setitem(sys.modules, "page", module)
+    for block in (block for page in pages for block in blocks(page, "python")):
+        exec(compile(block, "<manual>", "exec"), vars(module))
+    return module
+
+
+def test_the_workflow_examples_run(monkeypatch, capsys):
+    page = run_pages(monkeypatch, "docs/workflows.md", "docs/changing-workflows.md")
+    assert capsys.readouterr().out == "cancelled: hotel\ncancelled: car\ncancelled: flight\n"
+    with isx.testing.cluster(page.app) as test:
+        assert test.client.start(page.total, "t", 200).result() == 10 + 2 * 90 + 3 * 100
+        run = test.client.start(page.purchase, "p", "a book")
+        run.signal("delivered")
+        run.result()
+        assert [entry["name"] for entry in run.journal() if entry["kind"] == "step"] == ["check_fraud", "charge"]
+
+
+def test_the_application_example_passes_its_test(monkeypatch):
+    run_pages(monkeypatch, "docs/applications.md").test_deposits_add_up()
 
 
 def test_the_typescript_examples_compile(bank):

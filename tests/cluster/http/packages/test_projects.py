@@ -24,30 +24,37 @@ def test_the_bank_and_python_types(local):
 
 
 def test_the_order_workflow_and_handler_types(local):
-    local.sh("""for service in shop-order payment; do
-        isxctl service show $service || isxctl service create $service
-        isxctl service set $service --keep-history 1h; done""")
+    local.sh("isxctl service create shop-order; isxctl service set shop-order --keep-history 1h")
     lines = local.sh('ISX_PACKAGE=$(ls "$DIST"/isx*.whl) orders/run').splitlines()
-    outcomes = ["confirmed"] * 7 + [
-        f"compensated {why}" for why in ("card declined", "reservation declined", "timed out")
+    outcomes = ["paid 50"] * 6 + [
+        "paid 501, approved by Ada",
+        "compensated: step authorize failed: card declined",
+        "compensated: warehouse/.*west: the reservation is declined.*",
+        "compensated: the signal approve did not arrive in time",
     ]
-    assert [" ".join(line.split()[1:]) for line in lines[:13]] == outcomes + ["14 sold, 0 reserved"] * 3
+    for line, outcome in zip(lines[:13], outcomes + ["14 sold, 0 reserved"] * 3, strict=True):
+        assert re.fullmatch(rf"\S+ +{outcome}", line), lines
     assert lines[13:] == ["charges: 7 captured, 3 voided"]
+    beginning = ["start by operator.* data +{.input.:{.amount.:(1001|501),"]
+    beginning += ["sent +reserve to warehouse/"] * 3 + ["decided from warehouse/.*reserved"] * 3
+    ending = ["sent +cancel to warehouse/"] * 3 + ["step void", 'state "running" -> "failed"']
     declined = [
-        'handler place called by operator.* data +{"amount":1001,',
-        "sent +reserve to warehouse/",
-        "timer +timeout set after 5m",
-        "handler decided from warehouse/",
-        "sent +authorize to payment/.* refused there: card declined",
-        'handler declined from payment/.* status "authorizing" -> "compensating"',
-        "sent +void to payment/.* sent +cancel to warehouse/.* timer +timeout cancelled",
-        'handler voided from payment/.* status "compensating" -> "compensated"',
+        *beginning,
+        "step authorize",
+        '"error":"card declined"',
+        *ending,
+        "step authorize failed: card declined",
     ]
-    timed_out = ["timer +timeout set after 0", "handler timeout by timer timeout", '"timed out"', '-> "compensated"']
+    timed_out = [*beginning, "step authorize", "wait approve", " time by ", *ending, "did not arrive in time"]
     for line, story in [(lines[7], declined), (lines[9], timed_out)]:
         timeline = local.sh(f"isxctl entity shop-order history {line.split()[0]} --diff")
         assert re.search(".*".join(story), timeline, re.DOTALL), timeline
-    local.sh('cd orders; cp "$HERE/typed_handlers.py" .; mypy --strict *.py')
+    local.sh("""cd orders; isxctl client generate --lang python --package > schema.py
+        cp "$HERE/typed_handlers.py" .; mypy --strict schema.py typed_handlers.py""")
+
+
+def test_the_rate_limiter(local):
+    local.sh('cd patterns; npm install --no-save --no-audit --no-fund "$DIST"/*.tgz; npm test')
 
 
 def test_the_ad_service_and_typescript_types(local, client, wrong_credentials):
@@ -92,15 +99,20 @@ def test_the_ad_service_and_typescript_types(local, client, wrong_credentials):
 
 def test_the_tutorial_prints_what_it_shows(local, client, monkeypatch, capsys):
     page = (cluster.REPO / "docs/app-tutorial.md").read_text()
-    console = code.InteractiveConsole()
+    console, printed = code.InteractiveConsole(), None
     for fence, text in re.findall(r"^```(.*?)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
         match fence:
             case "toml":
                 (local.home / text.split()[1]).write_text(text)
             case 'sh no-run="run by .ci/clients"':
-                local.sh(text)
+                printed = local.sh(text) + "\n"
                 monkeypatch.syspath_prepend(local.home)
+            case "python" if re.match(r"# \w+\.py\n", text):
+                (local.home / text.split()[1]).write_text(text)
+            case "text" if printed:
+                assert printed.endswith(text), printed
             case "python":
+                printed = None
                 if "where=" in text:
                     until(lambda: client.service("order").messages("o-1")["pending"] == 0)
                 for line in text.splitlines():
@@ -110,4 +122,4 @@ def test_the_tutorial_prints_what_it_shows(local, client, monkeypatch, capsys):
                 # The prompt echoes the result of a bare write.
                 assert (errors, re.sub(r"(?m)^Written\(.*\n", "", output)) == ("", text)
             case _:
-                assert fence == 'sh no-run="installs packages"'
+                assert fence in ('sh no-run="installs packages"', 'sh no-run="the test has its own cluster"')
