@@ -1,48 +1,72 @@
-"""examples/apps/orders under faults, and again from a backup. `cargo xtask sweep http` runs this file with pytest.
+"""examples/apps/orders under faults, and again after a restore. `cargo xtask sweep http` runs this file with pytest.
 
 $ISX_ORDERS is the number of orders, and $ISX_SEED chooses them and the victims. Each fault hits while a stage of the
 orders is placed. The provider delays a tenth of that stage until the fault is over, so no fault meets an idle cluster.
 """
 
 import contextlib
+import hashlib
 import os
 import random
-import shutil
+import re
 import signal
 import subprocess
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 
+import baskets
 import cluster
 import isx
 import pytest
-from provider import CARD_LIMIT, Provider
+from provider import CARD_LIMIT, Charge, Provider
+from shop import APPROVAL_LIMIT, Order, shop_order
 from waiting import until
 
 ORDERS = int(os.environ.get("ISX_ORDERS", 5000))
 ROUNDS = 1 if ORDERS < 2000 else 2
-ENDED = ("confirmed", "compensated")
+ENDED = ("completed", "failed", "cancelled")
 # The scarce warehouse runs out.
 STOCK = {f"w-{number:02}": 10 * ORDERS for number in range(19)} | {"w-scarce": ORDERS // 20}
 # Longer than a lease and than an election timeout.
 PAUSE_SECONDS = 7
+ERRORS = {
+    "timed out": "the signal approve did not arrive in time",
+    "card declined": "step authorize failed: card declined",
+    "no stock": "warehouse/w-scarce: the reservation is declined.*",
+    "expired": r"warehouse/\S+: (the reservation|reservation \d+) is expired.*",
+    "cancelled": "by the customer|another branch has ended first",
+    "voided": r"step \w+ failed: payment voided",
+}
 
 draw = random.Random(int(os.environ.get("ISX_SEED", 1)))
 
 
+@dataclass
+class Plan:
+    order: Order
+    outcomes: set[str]
+    """How it may end, if the warehouses have its units."""
+    approval: str | None = None
+    """The signal comes `before` the start, right `after` it, or `late`, after the stage's fault."""
+    is_cancelled: bool = False
+
+
 class SlowProvider(Provider):
-    """Authorizes the orders in `delayed`, but answers with an error, as if the answer were lost."""
+    """Applies the requests of the orders in `delayed`, but answers with an error, as if the answer were lost."""
 
     def __init__(self):
         super().__init__()
-        self.delayed, self.requests = set(), Counter()
+        self.delayed, self.requests, self.keys_by_step = set(), 0, defaultdict(set)
 
-    def apply(self, action, key, order, amount):
-        self.requests[action, order] += 1
-        answer = super().apply(action, key, order, amount)
-        return (503, "delayed") if order in self.delayed else answer
+    def apply(self, action, key, payment, amount):
+        self.requests += 1
+        self.keys_by_step[payment, action].add(key)
+        answer = super().apply(action, key, payment, amount)
+        return (503, "delayed") if payment in self.delayed else answer
 
 
 class Shop:
@@ -50,68 +74,85 @@ class Shop:
 
     def __init__(self, local, client, provider):
         self.local, self.client, self.provider = local, client, provider
-        self.orders, self.plans, self.workers = client.service("shop-order"), {}, []
-        self.hits = Counter()
+        self.plans, self.workers, self.hits = {}, [], Counter()
+        self.restored = {}
+        """The runs as the restore has left them, by service and key."""
+        self.voided = set()
+        """The orders whose payments the lost cluster has voided."""
+        self.purchases = []
+        """The keys of the orders that are placed together. Two are the children of a basket with the first key."""
 
     def start_worker(self):
-        command = [
-            sys.executable,
-            self.local.home / "orders/orders.py",
-            "--worker",
-            "--provider",
-            self.provider.address,
-        ]
+        variables = os.environ | {"PROVIDER": self.provider.address}
+        variables["PYTHONPATH"] = os.pathsep.join(sys.path)
         with (self.local.home / "workers.log").open("a") as log:
-            self.workers.append(subprocess.Popen(command, stderr=log))
+            self.workers.append(subprocess.Popen([sys.executable, baskets.__file__, "work"], env=variables, stderr=log))
 
     def stop_workers(self):
         for worker in self.workers:
             worker.terminate()
         assert [worker.wait(120) for worker in self.workers] == [0, 0]
 
-    def open_orders(self, keys):
-        """An order whose `place` is still queued does not exist."""
-        found = self.orders.get_many(keys, fields=["status"])
-        return [
-            key for key, order in zip(keys, found, strict=True) if not order or order.document["status"] not in ENDED
-        ]
+    def open_runs(self, keys, service="shop-order"):
+        """It includes those that do not exist."""
+        found = self.client.service(service).get_many(keys, fields=["state"])
+        assert not [run.key for run in found if run and run.document["state"] == "parked"]
+        return [key for key, run in zip(keys, found, strict=True) if not run or run.document["state"] not in ENDED]
 
-    def place(self, key):
-        self.orders.call(key, "place", self.plans[key], wait=0)
+    def approve(self, keys, when):
+        for key in keys:
+            if self.plans[key].approval == when:
+                run = self.client.run(shop_order, key)
+                try:
+                    run.signal("approve", f"approver of {key}")
+                except isx.NotApplied:
+                    assert run.status().ended
 
-    def stage(self, count, fault):
-        keys = [f"{draw.getrandbits(48):012x}" for _ in range(count)]
-        self.plans |= {key: plan(number) for number, key in enumerate(keys)}
-        delayed = keys[: count // 10 + 1]
-        self.plans |= {key: delayed_plan(number) for number, key in enumerate(delayed)}
-        self.provider.delayed = set(delayed)
-        # A restore loses the orders that were placed after the backup, so that stage places all before it.
-        early = count if fault == self.back_up else count // 2
+    def place(self, keys):
+        self.approve(keys, "before")
+        if len(keys) == 1:
+            self.client.start(shop_order, keys[0], self.plans[keys[0]].order)
+        else:
+            self.client.start(baskets.basket, keys[0], {key: self.plans[key].order for key in keys})
+        self.approve(keys, "after")
+
+    def follow_up(self, keys):
+        self.approve(keys, "late")
+        if self.plans[keys[0]].is_cancelled:
+            self.client.run(shop_order if len(keys) == 1 else baskets.basket, keys[0]).cancel("by the customer")
+
+    def add_purchases(self, count):
+        purchases = []
+        while count:
+            plans = purchase(len(self.purchases) + len(purchases)) if count > 1 else purchase(0)
+            purchases.append([f"{draw.getrandbits(48):012x}" for _ in plans])
+            self.plans |= zip(purchases[-1], plans, strict=True)
+            count -= len(plans)
+        self.purchases += purchases
+        return purchases
+
+    def stage(self, purchases, fault):
+        keys, early = [key for keys in purchases for key in keys], len(purchases) // 2
+        delayed = len(keys) // 10 + 1
+        self.provider.delayed = set(keys[:delayed])
         with ThreadPoolExecutor(8) as threads:
-            list(threads.map(self.place, keys[:early]))
-            running, began = len(self.open_orders(keys[len(delayed) : early])), time.monotonic()
-            placing = threads.map(self.place, keys[early:])
+            list(threads.map(self.place, purchases[:early]))
+            running, began = len(self.open_runs(keys[delayed:early])), time.monotonic()
+            placing = threads.map(self.place, purchases[early:])
             victim = fault()
             list(placing)
-        seconds, still_open = time.monotonic() - began, len(self.open_orders(keys))
-        print(f"{fault.__name__} {victim}: {seconds:.1f} s, {running} running before, {still_open} open after")
-        assert still_open > 0
-        self.hits[fault.__name__] += running
-        # By now the delayed orders have timed out, lost their reservations, or waited through the fault.
-        until(lambda: self.has_given_up(delayed[:2]))
+            seconds, still_open = time.monotonic() - began, len(self.open_runs(keys))
+            print(f"{fault.__name__} {victim}: {seconds:.1f} s, {running} running before, {still_open} open after")
+            assert still_open > 0
+            self.hits[fault.__name__] += running
+            list(threads.map(self.follow_up, purchases))
         self.provider.delayed = set()
-        until(lambda: len(self.open_orders(keys[-20:])) <= 10)
-
-    def has_given_up(self, keys):
-        return all(order and order.document["status"] == "compensating" for order in self.orders.get_many(keys))
+        until(lambda: len(self.open_runs(keys[-20:])) <= 10)
 
     def shards(self):
         until(lambda: not self.local.sh("isxctl op list -o name --timeout 60s"))
         shards = self.local.json("shard list --timeout 60s")["items"]
         return sorted((shard for shard in shards if shard["service"] == "shop-order"), key=lambda s: s["start"] or "")
-
-    def replicas(self):
-        return {shard["shard"]: {replica["node"] for replica in shard["replicas"]} for shard in self.shards()}
 
     def busiest_node(self):
         until(lambda: all(shard["leader"] for shard in self.client.cluster()["services"]["shop-order"]["shards"]))
@@ -170,82 +211,151 @@ class Shop:
         until(lambda: len(self.shards()) == len(shards) - 1)
         return shards[left]
 
-    def move(self):
-        shard = draw.choice(self.shards())
-        nodes = [replica["node"] for replica in shard["replicas"]]
-        zones = {node["name"]: node["zone"] for node in self.client.cluster()["nodes"]}
-        [target] = set(zones) - set(nodes)
-        # The cluster would undo a move that puts two replicas into one zone.
-        source = next((node for node in nodes if zones[node] == zones[target]), nodes[0])
-        self.local.sh(f"isxctl shard move {shard['shard']} --from {source} --to {target} --yes --timeout 60s")
-        until(lambda: self.replicas()[shard["shard"]] == {*nodes, target} - {source})
-        return shard["shard"]
+    def move_leaders(self):
+        until(lambda: all(shard["leader"] for shard in self.shards()))
+        for shard in self.shards():
+            target = next(replica["node"] for replica in shard["replicas"] if replica["node"] != shard["leader"])
+            self.local.sh(f"isxctl shard lead {shard['shard']} --on {target} --yes --timeout 60s")
+        return "of all shards"
 
-    def back_up(self):
-        self.local.sh('isxctl backup create --to "$BACKUPS" --timeout 60s')
-        self.backed_up = dict(self.plans)
-        return f"of {len(self.plans)} orders"
+    def note_the_time(self):
+        """It names the next second, so that the orders that are running now are not over by then."""
+        self.middle = f"{datetime.fromtimestamp(int(time.time()) + 1, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        return self.middle
 
-    def check(self):
-        """Waits for all orders, and compares them with the warehouses, the payments and the provider."""
-        keys = left = list(self.plans)
+    def await_runs(self, service, keys):
+        left = keys
         while left:
             # The deadline is for progress, so it does not depend on the number of orders.
-            until(lambda left=left: len(self.open_orders(left)) < len(left))
-            left = self.open_orders(left)
-        orders = {order.key: order.document for order in self.orders.list()}
-        assert sorted(orders) == sorted(keys)
-        payments = {payment.key: payment.document for payment in self.client.service("payment").list()}
-        charges, sold = {}, Counter()
-        for key, charge in list(self.provider.charges.items()):
-            charges.setdefault(charge.order, []).append((key, charge.status, charge.amount))
-        for key, order in orders.items():
-            plan, is_confirmed = self.plans[key], order["status"] == "confirmed"
-            line_state, status = ("taken", "captured") if is_confirmed else ("released", "voided")
-            assert {line["state"] for line in order["lines"].values()} == {line_state}, key
-            assert payments[key] == {"key": order["payment_key"], "status": status}, key
-            assert [charge[:2] for charge in charges[key]] == [(order["payment_key"], status)], key
-            if is_confirmed:
-                assert charges[key][0][2] == plan["amount"] <= CARD_LIMIT, key
-                sold.update(plan["units"])
+            until(lambda left=left: len(self.open_runs(left, service)) < len(left))
+            left = self.open_runs(left, service)
+        runs = {run.key: run for run in self.client.runs(service)}
+        assert sorted(runs) == sorted(keys)
+        self.check_endings(service)
+        return runs
+
+    def check_endings(self, service):
+        """Of all versions that a run has had, only the last one has ended."""
+        runs, seen, ended = self.client.service(service), set(), set()
+        last, restored = {run.key: run.version for run in runs.list()}, self.restored.get(service, {})
+        assert all(last[key] == run.version for key, run in restored.items() if run.document["state"] in ENDED)
+        with runs.watch_versions(begin="start") as changes:
+            for change in changes:
+                # A backup has no history, so the stream of a restored run begins with a gap.
+                assert not change.after_gap or (change.key in restored and change.key not in seen), change
+                seen.add(change.key)
+                assert (change.document["state"] in ENDED) == (change.version == last[change.key]), change
+                ended |= {change.key} if change.version == last[change.key] else set()
+                if len(ended) == len(last):
+                    break
+
+    def check(self):
+        """Waits for all runs, and compares them with their plans, their journals, the warehouses and the provider."""
+        children = {keys[0]: keys for keys in self.purchases if len(keys) > 1}
+        orders, parents = self.await_runs("shop-order", list(self.plans)), self.await_runs("basket", list(children))
+        sold, outcomes, warehouses = Counter(), Counter(), self.client.service("warehouse")
+        for key, run in orders.items():
+            plan, outcome = self.plans[key], outcome_of(run)
+            outcomes[outcome] += 1
+            assert outcome in {*plan.outcomes, "no stock"} or (outcome == "voided" and key in self.voided), (run, plan)
+            if outcome == "paid":
+                approver = f"approver of {key}" if plan.approval else None
+                assert run.result == {"amount": plan.order.amount, "approver": approver}, run
+                sold.update(plan.order.units)
+            paid = Charge("captured", plan.order.amount, plan.order.amount)
+            assert self.provider.charges[key] == (paid if outcome == "paid" else Charge("voided")), run
+        for key, run in parents.items():
+            own = [orders[child] for child in sorted(children[key])]
+            assert [child.parent for child in own] == [f"basket/{key}"] * 2, run
+            is_paid = all(child.state == "completed" for child in own)
+            assert run.result == ([child.result for child in own] if is_paid else None), run
+
+        # A run releases its reservations with its last write, so the warehouses learn of that after its end.
+        until(lambda: not any(warehouses.details(name).pools["units"].open for name in STOCK))
         for name, total in STOCK.items():
-            pool = self.client.service("warehouse").details(name).pools["units"]
+            pool = warehouses.details(name).pools["units"]
             assert pool == isx.Pool(total, 0, sold[name], total - sold[name], 0) and sold[name] <= total, name
         with ThreadPoolExecutor(8) as threads:
-            list(threads.map(self.check_lines, orders, orders.values()))
-        outcomes = Counter(order.get("reason", order["status"]) for order in orders.values())
+            entries = sum(threads.map(self.check_order, orders.values()), Counter())
+            list(threads.map(self.check_basket, parents))
+
+        keys = self.provider.keys_by_step
+        assert {step: found for step, found in keys.items() if len(found) != 1} == {}
+        assert len(set().union(*keys.values())) == len(keys)
         print(f"{len(orders)} orders: {dict(outcomes)}; {sold.total()} units sold")
-        assert {"confirmed", "timed out", "card declined", "reservation declined", "reservation expired"} <= set(
-            outcomes
-        )
+        print(f"{len(parents)} baskets: {dict(Counter(run.state for run in parents.values()))}")
+        print(f"entries of the orders: {dict(entries)}")
+        print(f"the provider has had {self.provider.requests} requests for {len(keys)} steps, each with one key")
+        assert {"paid", *ERRORS} - {"voided"} <= set(outcomes) and entries["early signal"]
+        assert {run.state for run in parents.values()} == set(ENDED)
 
-    def check_lines(self, key, order):
+    def check_order(self, run):
         """The sums alone could hide two errors that cancel out."""
-        items = self.orders.reservations(key).items
-        taken = {item.holder: (item.confirmed or 0) - (item.refunded or 0) for item in items}
-        is_confirmed = order["status"] == "confirmed"
-        assert taken == {f"warehouse/{name}": units * is_confirmed for name, units in self.plans[key]["units"].items()}
-        assert len(items) == 3 and self.orders.timers(key) == [], key
+        journal = list(self.client.run(shop_order, run.key).journal())
+        kinds, is_paid = Counter(entry["kind"] for entry in journal), run.state == "completed"
+        assert (len(journal), kinds["start"]) == (run.entries, 1), journal
+        steps = [entry for entry in journal if entry["kind"] == "step"]
+        names = [step["name"] for step in steps]
+        possible = [["void"], ["authorize", "void"], ["authorize", "capture", "void"]]
+        assert names == ["authorize", "capture"] if is_paid else names in possible, journal
+        for step in steps:
+            branch = step["id"].rstrip("0123456789")
+            key = hashlib.sha256(f"{run.run}/{branch}/{step['name']}/1".encode()).hexdigest()[:32]
+            seen = self.provider.keys_by_step.get((run.key, step["name"]))
+            assert seen == {key} or (seen is None and step.get("cancelled")), journal
+
+        items, units = self.client.service("shop-order").reservations(run.key).items, self.plans[run.key].order.units
+        taken = Counter({item.holder: (item.confirmed or 0) - (item.refunded or 0) for item in items})
+        assert taken == Counter({f"warehouse/{name}": count * is_paid for name, count in units.items()}), items
+        assert len(items) == kinds["reserve"] == len(units), items
+        return kinds + Counter({"early signal": int(journal[0]["kind"] == "signal")})
+
+    def check_basket(self, key):
+        kinds = Counter(entry["kind"] for entry in self.client.run(baskets.basket, key).journal())
+        assert (kinds["start"], kinds["child"], kinds["reply"]) == (1, 2, 2), key
 
 
-def usual_plan():
-    units = {name: draw.randint(1, 3) for name in draw.sample(sorted(STOCK), 3)}
-    return {"amount": draw.randint(1, CARD_LIMIT), "units": units, "timeout_seconds": 900, "hold_seconds": 900}
+def outcome_of(run):
+    if run.state == "completed":
+        return "paid"
+    return next((name for name, error in ERRORS.items() if re.fullmatch(error, run.error)), run.error)
 
 
-def plan(number):
-    """The short times end at any step of the workflow."""
-    special = {
-        3: {"amount": CARD_LIMIT + 1},
-        5: {"timeout_seconds": draw.randint(0, 4)},
-        7: {"hold_seconds": draw.randint(1, 4)},
-    }
-    return usual_plan() | special.get(number % 10, {})
+def purchase(number):
+    """The plan of an order, or those of a basket. The short times end at any place of the workflow."""
 
+    def small():
+        units = {name: draw.randint(1, 3) for name in draw.sample(sorted(STOCK), 3)}
+        return Order(draw.randint(1, APPROVAL_LIMIT), units)
 
-def delayed_plan(number):
-    units = {"units": dict.fromkeys(draw.sample(sorted(STOCK)[:-1], 3), 1)}
-    return usual_plan() | units | [{"timeout_seconds": 2}, {"hold_seconds": 2}, {}][number % 3]
+    def large(**times):
+        return replace(small(), amount=draw.randint(APPROVAL_LIMIT + 1, CARD_LIMIT), **times)
+
+    def declined():
+        return replace(small(), amount=CARD_LIMIT + 1)
+
+    match number % 17:
+        case 1 | 9:
+            return [Plan(large(), {"paid"}, "before")]
+        case 2:
+            return [Plan(large(), {"paid"}, "after")]
+        case 3:
+            return [Plan(declined(), {"card declined"})]
+        case 4:
+            return [Plan(large(approval_seconds=draw.randint(0, 4)), {"timed out"})]
+        case 5:
+            return [Plan(large(approval_seconds=draw.randint(0, 4)), {"paid", "timed out"}, "late")]
+        case 6:
+            return [Plan(large(hold_seconds=draw.randint(1, 4)), {"paid", "expired"}, "late")]
+        case 7:
+            return [Plan(large(), {"paid", "cancelled"}, "late", is_cancelled=True)]
+        case 10:
+            return [Plan(small(), {"paid", "cancelled"}), Plan(large(), {"paid", "cancelled"}, "before")]
+        case 12:
+            return [Plan(declined(), {"card declined", "cancelled"}), Plan(large(), {"cancelled"})]
+        case 14:
+            return [Plan(large(), {"cancelled"}, is_cancelled=True), Plan(small(), {"paid", "cancelled"})]
+    return [Plan(small(), {"paid"})]
 
 
 def process_state(pid):
@@ -254,20 +364,16 @@ def process_state(pid):
 
 
 @contextlib.contextmanager
-def open_shop(provider, backups, nodes, prepare):
-    with cluster.running(nodes, BACKUPS=str(backups)) as local, pytest.MonkeyPatch.context() as patch:
+def open_shop(provider, backups):
+    with cluster.running(BACKUPS=str(backups)) as local, pytest.MonkeyPatch.context() as patch:
         patch.setenv("ISX_CONFIG", str(local.home / ".config/isx/contexts.toml"))
         patch.delenv("ISX_CONTEXT", raising=False)
-        shutil.copytree(
-            cluster.REPO / "examples/apps/orders", local.home / "orders", ignore=shutil.ignore_patterns(".*")
-        )
-        local.sh(f"cd orders; {prepare}; isxctl client generate --lang python --package > schema.py")
         with isx.Client(timeout=90) as client:
             shop = Shop(local, client, provider)
             try:
                 yield shop
             except BaseException:
-                print(local.sh("tail -5 workers.log; isxctl handler list; isxctl op list --all; isxctl health || true"))
+                print(local.sh("tail -5 *.log; isxctl handler list; isxctl op list --all; isxctl health || true"))
                 raise
             finally:
                 for worker in shop.workers:
@@ -275,38 +381,63 @@ def open_shop(provider, backups, nodes, prepare):
                     worker.wait()
 
 
-def test_orders_end_confirmed_or_compensated(tmp_path):
-    create = """isxctl cluster set --auto-split false --auto-rebalance false --disk-limit 99 --yes
-        isxctl service create warehouse --cuts w-10
-        isxctl service create payment --cuts 8
-        isxctl service create shop-order --cuts 5,a
-        isxctl schema apply -f warehouse.toml -f payment.toml -f order.toml"""
+@contextlib.contextmanager
+def continuous_backup(local):
+    command = ["isxctl", "backup", "follow", "--to", local.env["BACKUPS"]]
+    with (local.home / "collector.log").open("w") as log:
+        collector = subprocess.Popen(command, env=local.env, stdout=log, stderr=log)
+    try:
+        until(lambda: "following" in (local.home / "collector.log").read_text())
+        yield
+        assert collector.poll() is None
+    finally:
+        collector.terminate()
+        collector.wait()
+    local.sh('isxctl backup follow --to "$BACKUPS" --once')
+
+
+def test_orders_end_once_paid_or_compensated(tmp_path):
     with SlowProvider() as provider:
-        with open_shop(provider, tmp_path, 4, create) as shop:
+        with open_shop(provider, tmp_path) as shop:
+            shop.local.sh("""isxctl cluster set --auto-split false --auto-rebalance false --disk-limit 99 --yes
+                isxctl service create warehouse --cuts w-10
+                isxctl service create basket --cuts 8
+                isxctl service create shop-order --cuts 5,a""")
+            baskets.app.apply()
+            for service in "basket", "shop-order":
+                shop.local.sh(f"isxctl service set {service} --keep-history 1d --timeout 60s")
             for name, units in STOCK.items():
                 shop.client.service("warehouse").put(name, {"units": units})
             shop.start_worker()
             shop.start_worker()
             # A merge gives up if a shard is slow to answer, so it does not follow the fault of a node.
             kinds = [shop.split, shop.kill_worker, shop.merge, shop.kill_node]
-            kinds += [shop.pause_worker, shop.move, shop.pause_node]
+            kinds += [shop.pause_worker, shop.move_leaders, shop.pause_node]
             faults = kinds * ROUNDS
-            faults.insert((len(faults) + 1) // 2, shop.back_up)
-            for number, fault in enumerate(faults):
-                shop.stage(len(range(number, ORDERS, len(faults))), fault)
+            faults.insert((len(faults) + 1) // 2, shop.note_the_time)
+            with continuous_backup(shop.local):
+                for number, fault in enumerate(faults):
+                    shop.stage(shop.add_purchases(len(range(number, ORDERS, len(faults)))), fault)
             assert len(shop.plans) == ORDERS and all(shop.hits.values()), shop.hits
             shop.check()
             shop.stop_workers()
-        print(f"the provider got {provider.requests.total() - len(provider.requests)} repeated requests")
 
-        # The provider is not restored: it has captured and voided payments that the backup shows as open.
-        restore = 'isxctl restore run --from "$BACKUPS" --yes --timeout 60s'
-        with open_shop(provider, tmp_path, 3, restore) as restored:
-            restored.plans = shop.backed_up
-            unfinished = restored.open_orders(list(restored.plans))
-            print(f"restored {len(restored.plans)} orders, {len(unfinished)} of them open")
-            assert unfinished
+        # The provider is not restored: it has captured and voided payments that the journals do not show.
+        with open_shop(provider, tmp_path) as restored:
+            restored.local.sh(f'isxctl restore run --from "$BACKUPS" --at {shop.middle} --yes --timeout 60s')
+            restored.plans, restored.purchases = shop.plans, shop.purchases
+            restored.voided = {key for key, charge in provider.charges.items() if charge.status == "voided"}
+            for service in "basket", "shop-order":
+                restored.restored[service] = {run.key: run for run in restored.client.service(service).list()}
+            states = Counter(run.document["state"] for run in restored.restored["shop-order"].values())
+            print(f"restored to {shop.middle}: {dict(states)}; {ORDERS - states.total()} orders are lost")
+            assert states["running"] and states["completed"] and states.total() < ORDERS
             restored.start_worker()
             restored.start_worker()
+            unfinished = set(restored.open_runs(list(shop.plans)))
+            again = [keys for keys in shop.purchases if unfinished.intersection(keys)]
+            faults = [restored.split, restored.kill_worker, restored.kill_node]
+            for number, fault in enumerate(faults):
+                restored.stage(again[number :: len(faults)], fault)
             restored.check()
             restored.stop_workers()
