@@ -104,6 +104,6 @@ function hasNull(value: unknown): boolean {
 }
 
 /** False for a list and for a `Decimal`. */
-function isObject(value: unknown): value is JsonObject {
+export function isObject(value: unknown): value is JsonObject {
   return typeof value === "object" && value !== null && Object.getPrototypeOf(value) === Object.prototype;
 }

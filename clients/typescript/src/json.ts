@@ -6,6 +6,32 @@ export type JsonObject = Record<string, unknown>;
 export type Integer = number | bigint;
 export type Numeric = number | bigint | Decimal;
 
+/** What a `T` becomes when it is written as JSON and read again. A `Date` is a string, and `undefined` is null. */
+export type Json<T> = unknown extends T ? T : T extends void ? null : JsonValue<T>;
+type JsonValue<T> = unknown extends T
+  ? T
+  : T extends string | number | boolean | null | undefined
+    ? T
+    : T extends bigint
+      ? Integer
+      : [T, keyof Decimal] extends [Decimal, keyof T]
+        ? Numeric
+        : T extends { toJSON(): infer Written }
+          ? Written
+          : T extends Dropped | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown>
+            ? never
+            : T extends readonly unknown[]
+              ? { -readonly [At in keyof T]: Json<T[At]> }
+              : { [Name in keyof T as Kept<Name, T[Name]>]: JsonValue<T[Name]> };
+type Dropped = symbol | ((...parts: never[]) => unknown);
+type Kept<Name, Value> = Name extends symbol
+  ? never
+  : unknown extends Value
+    ? Name
+    : Value extends Dropped
+      ? never
+      : Name;
+
 const NUMBER = /^-?(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 const MAY_ROUND = /\d[\d.]{15}|\d[eE]/;
@@ -42,6 +68,14 @@ export function parse(text: string): unknown {
 export function stringify(value: unknown): string {
   if (value === undefined) throw new TypeError("JSON cannot hold undefined");
   return JSON.stringify(value, encode).replace(MARKED, "$1");
+}
+
+/** Like `stringify`, but undefined is null, also in a list. A `map` over sleeps or sends returns such a list. */
+export function stringifyResult(value: unknown): string {
+  function replace(this: JsonObject, name: string, member: unknown): unknown {
+    return member === undefined && Array.isArray(this) ? null : encode.call(this, name, member);
+  }
+  return JSON.stringify(value ?? null, replace).replace(MARKED, "$1");
 }
 
 function encode(this: JsonObject, name: string, value: unknown): unknown {
