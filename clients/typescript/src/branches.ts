@@ -1,0 +1,191 @@
+// Runs the branches of one workflow run in a fixed order. It has no clock and does no I/O.
+//
+// A branch is a call of an async function. Its operations are numbered below its own path, so their ids do not depend
+// on the order in which branches proceed.
+import { AsyncLocalStorage } from "node:async_hooks";
+
+import { Refuse } from "./handling.js";
+import { Cancelled } from "./outcomes.js";
+import { Microtasks, Promises } from "./promises.js";
+
+const FOREIGN =
+  "a workflow can await only the operations of its flow, each in the branch that began it: " +
+  "put I/O into flow.step, and use flow.sleep in place of setTimeout";
+
+const current = new AsyncLocalStorage<Branch>();
+const microtasks = new Microtasks(() => current.getStore()?.promises);
+
+/** Carries the input of `continueAsNew` out of the function. It is never thrown, so no `catch` can drop it. */
+export class Restart {
+  constructor(readonly input: unknown) {}
+}
+
+export type Outcome = { value: unknown; error?: undefined } | { error: Refuse | Restart };
+
+/** One thing that a branch waits for. With `Promise.all` it has several. */
+export class Wait {
+  /** Each wait has its own, so the loser of a `Promise.race` cannot consume the cancellation of the others. */
+  cancellation: string | undefined;
+
+  constructor(
+    readonly branch: Branch,
+    readonly proceed: () => void,
+    /** Hurries the wait after a cancellation. */
+    public interrupt?: (reason: string) => void,
+  ) {
+    this.cancellation = branch.cancellation;
+    branch.waits.add(this);
+  }
+
+  resume(): void {
+    this.interrupt = undefined;
+    this.branch.scheduler.ready.push(this);
+  }
+}
+
+export class Branch {
+  readonly promises: Promises;
+  readonly waits = new Set<Wait>();
+  readonly children = new Set<Branch>();
+  /** How many steps of each name it has begun. */
+  readonly steps = new Map<string, number>();
+  isShielded = false;
+  isCompensation: boolean;
+  /** The reason of a cancellation that the running code has not been given yet. */
+  cancellation: string | undefined;
+  #operations = 0;
+  #compensations = 0;
+  #outcome: Outcome | undefined;
+  #state: "running" | "stopping" | "ended" = "running";
+
+  constructor(
+    readonly scheduler: Scheduler,
+    public path: string,
+    readonly parent: Branch | undefined,
+    body: () => unknown,
+    private readonly onEnd: (outcome: Outcome) => void,
+  ) {
+    this.promises = new Promises(parent?.promises);
+    this.isCompensation = parent?.isCompensation ?? false;
+    parent?.children.add(this);
+    new Wait(this, () => current.run(this, () => this.#run(body))).resume();
+  }
+
+  get hasEnded(): boolean {
+    return this.#state === "ended";
+  }
+
+  nextId(): string {
+    return `${this.path}${++this.#operations}`;
+  }
+
+  /** It follows from where the compensation is registered, so its steps' keys do not depend on the later ones. */
+  nextCompensationId(): string {
+    return `c${this.path.replaceAll(".", "x")}${++this.#compensations}`;
+  }
+
+  throwIfCancelled(): void {
+    const reason = this.cancellation;
+    this.cancellation = undefined;
+    if (reason !== undefined) throw new Cancelled(reason);
+  }
+
+  cancel(reason: string): void {
+    for (const wait of this.waits) {
+      const { interrupt } = wait;
+      wait.cancellation ??= reason;
+      wait.interrupt = undefined;
+      interrupt?.(wait.cancellation);
+    }
+    for (const child of this.children) if (!child.isShielded) child.cancel(reason);
+  }
+
+  return(outcome: Outcome): void {
+    if (!this.scheduler.admits()) return;
+    this.#outcome ??= outcome;
+    this.scheduler.changed.add(this);
+  }
+
+  /** Runs when its code has stopped. It ends after all that it has begun, so nothing of it runs beside what follows. */
+  review(): void {
+    this.cancellation = undefined;
+    if (!this.#outcome) {
+      if (this.waits.size === 0) throw new TypeError(FOREIGN);
+      return;
+    }
+    if (this.#state === "running") {
+      if (!(this.#outcome.error instanceof Refuse)) this.promises.check(this.waits.size > 0);
+      this.#state = "stopping";
+      this.cancel("its branch has ended");
+    }
+    if (this.hasEnded || this.waits.size + this.children.size > 0) return;
+    this.#state = "ended";
+    this.parent?.children.delete(this);
+    this.onEnd(this.#outcome);
+    this.parent?.review();
+  }
+
+  #run(body: () => unknown): void {
+    new Promise((resolve) => resolve(body())).then(
+      (value) => this.return({ value }),
+      (error: unknown) => (error instanceof Refuse ? this.return({ error }) : this.scheduler.fail(error)),
+    );
+  }
+}
+
+export class Scheduler {
+  readonly ready: Wait[] = [];
+  readonly changed = new Set<Branch>();
+  /** Gets a bug that shows while no entry is being delivered. */
+  onLateBug: (error: unknown) => void = () => {};
+  #isRunning = false;
+  #bug: { error: unknown } | undefined;
+
+  /** The branch whose code is calling. It is undefined if that code must not continue. */
+  branch(): Branch | undefined {
+    const branch = current.getStore();
+    if (branch?.scheduler !== this) {
+      throw new TypeError("the flow can be used only by its workflow's function, and not in a step");
+    }
+    if (branch.hasEnded) this.fail(new TypeError(FOREIGN));
+    return this.admits() ? branch : undefined;
+  }
+
+  /** Code that runs between two deliveries has awaited something that the journal does not record. */
+  admits(): boolean {
+    if (!this.#isRunning) this.fail(new TypeError(FOREIGN));
+    return !this.#bug;
+  }
+
+  fail(error: unknown): void {
+    if (this.#bug) return;
+    this.#bug = { error };
+    if (!this.#isRunning) this.onLateBug(error);
+  }
+
+  throwIfFailed(): void {
+    if (this.#bug) throw this.#bug.error;
+  }
+
+  /** Runs one branch at a time until all wait. An error other than `Refuse` is a bug, and stops them all. */
+  async run(): Promise<void> {
+    this.#isRunning = true;
+    try {
+      for (let wait; (wait = this.ready.shift());) {
+        const { branch } = wait;
+        branch.waits.delete(wait);
+        branch.cancellation = wait.cancellation;
+        this.changed.add(branch);
+        await microtasks.drain(wait.proceed);
+        this.throwIfFailed();
+        for (const changed of this.changed) changed.review();
+        this.changed.clear();
+      }
+    } catch (error) {
+      this.fail(error);
+      throw error;
+    } finally {
+      this.#isRunning = false;
+    }
+  }
+}
