@@ -60,6 +60,36 @@ export interface WorkerOptions {
   onError?: (error: Error) => void;
 }
 
+export interface StartOptions {
+  /** Also wait up to this long (0 to 50) for the run's end, which saves `result` a request. */
+  waitSeconds?: number;
+  /** A W3C trace context. A malformed one is dropped. */
+  traceparent?: string | null;
+}
+
+/** The parts are added up. */
+export interface Duration {
+  days?: number;
+  hours?: number;
+  minutes?: number;
+  seconds?: number;
+}
+
+export interface StepOptions {
+  /** Default: the name of the function. */
+  name?: string;
+  /** Default: 20. */
+  attempts?: number;
+  /** The wait after the first failure. It doubles after each further one. Default: 0.1. */
+  backoffSeconds?: number;
+  /** Default: 60. */
+  maxBackoffSeconds?: number;
+  /** An attempt fails after this time, and its result is dropped. Default: 600. */
+  timeoutSeconds?: number;
+  /** After the last attempt, park the run instead of throwing `StepFailed`. */
+  park?: boolean;
+}
+
 export interface PostOptions extends RequestOptions {
   ttlSeconds?: number;
 }

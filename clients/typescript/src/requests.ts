@@ -23,6 +23,12 @@ export function checkNames<T extends object>(options: T, known: readonly (keyof 
   if (unknown !== undefined) throw new TypeError(`unknown option "${unknown}"; the options are ${known.join(", ")}`);
 }
 
+export function checkCount(name: string, value: number, most: number): void {
+  if (!Number.isInteger(value) || value < 1 || value > most) {
+    throw new RangeError(`${name} must be a whole number from 1 to ${most}, not ${value}`);
+  }
+}
+
 export function pathOf(...segments: string[]): string {
   for (const segment of segments) {
     if (typeof segment !== "string" || !segment) {

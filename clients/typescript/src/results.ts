@@ -261,3 +261,30 @@ export interface Cluster {
   nodes: { id: string; name: string; zone: string; url: string | null }[];
   services: Record<string, { order: "ordered" | "hashed"; shards: { from: string; leader: string | null }[] }>;
 }
+
+/** A pending run has signals, but has not been started. */
+export type RunState = "pending" | "running" | "parked" | "completed" | "failed" | "cancelled";
+
+export interface RunStatus<Result = unknown> {
+  key: string;
+  state: RunState;
+  /** The length of its journal. */
+  entries: number;
+  /** Its id, which tells it from other runs of the same key. */
+  run?: string;
+  started?: string;
+  ended?: string;
+  parent?: string;
+  waiting?: string;
+  cancelling?: boolean;
+  result?: Result;
+  error?: string;
+}
+
+/** `docs/worker-protocol.md` lists the members of each kind. Times are milliseconds since 1970. */
+export interface JournalEntry extends JsonObject {
+  kind: string;
+  at: number;
+  id?: string;
+  name?: string;
+}

@@ -1,0 +1,50 @@
+// Runs a workflow's function, and then its compensations.
+import { type Branch, Restart } from "./branches.js";
+import { type Ending, Execution, roundTrip } from "./execution.js";
+import { Flow } from "./flow.js";
+import { Group, shielded } from "./groups.js";
+import { Refuse } from "./handling.js";
+import { Cancelled } from "./outcomes.js";
+
+/** A workflow's function. It takes the input as JSON. */
+export type Program = (flow: Flow, input: unknown) => unknown;
+
+export function execute(program: Program, key: string): Execution {
+  return new Execution(async (execution, input) => {
+    const flow = new Flow(execution, key);
+    const root = execution.scheduler.branch() as Branch;
+    // As a branch of its own, so that all that it has begun is over before the compensations.
+    const group = new Group(root);
+    group.spawn(0, () => program(flow, input)).path = "";
+    await group.wait();
+    let ending: Ending;
+    if (group.error instanceof Restart) ending = { then: "restart", input: group.error.input };
+    else if (group.error) ending = await compensate(root, flow, group.error);
+    else ending = { then: "complete", result: resultOf(group.take(0)) };
+    for (const [reservation, to] of execution.held) {
+      execution.record({ id: `r${reservation}`, kind: "release", to }, { reservation });
+    }
+    return ending;
+  });
+}
+
+async function compensate(root: Branch, flow: Flow, cause: Refuse): Promise<Ending> {
+  let ending: Ending = { then: cause instanceof Cancelled ? "cancelled" : "fail", error: cause.message };
+  for (let last; (last = flow.compensations.pop());) {
+    try {
+      await shielded(root, last.undo, last.id);
+    } catch (error) {
+      if (!(error instanceof Refuse)) throw error;
+      ending = { then: "fail", error: `${ending.error}; a compensation failed: ${error.message}` };
+    }
+  }
+  return ending;
+}
+
+function resultOf(value: unknown): unknown {
+  try {
+    return roundTrip(value);
+  } catch (cause) {
+    throw new TypeError(`the function's result cannot be recorded: ${String(cause)}`, { cause });
+  }
+}
