@@ -1,12 +1,15 @@
 import { Batch, getMany } from "./bulk.js";
-import type { Commit } from "./commit.js";
+import type { Commit, HandlerCall } from "./commit.js";
+import type { EntityType } from "./entities.js";
 import type { IsxError, UnknownOutcome } from "./errors.js";
 import { type JsonObject, shaped } from "./json.js";
-import type { ClientOptions, ReadOptions, RequestOptions } from "./options.js";
-import type { Cluster, Entity, Written } from "./results.js";
+import type { CallOptions, ClientOptions, ReadOptions, RequestOptions, StartOptions } from "./options.js";
+import type { Cluster, Entity, RunState, RunStatus, Written } from "./results.js";
+import { RunHandle } from "./runs.js";
 import { Service } from "./service.js";
 import { Settings } from "./settings.js";
 import { Transport } from "./transport.js";
+import { type InputAnd, nameOf, type Workflow } from "./workflow.js";
 
 /** A connection to a cluster. Without options it uses the current isxctl context. Create one and share it. */
 export class Client {
@@ -43,6 +46,47 @@ export class Client {
     options: RequestOptions = {},
   ): Promise<(Written | IsxError)[]> {
     return new Batch(this.#transport, commits, options).run();
+  }
+
+  /** Reads an entity as its declared type, or null if it does not exist. */
+  async read<D>(entity: EntityType<D>, key: string): Promise<D | null> {
+    const found = await this.service(entity.name).get(key);
+    return found && entity.parse(found.document);
+  }
+
+  /** Calls a declared handler, such as `deposit("a", { amount: 5 })`, and returns its reply. */
+  async invoke<Reply>(message: HandlerCall<Reply>, options?: CallOptions): Promise<Reply> {
+    if (typeof message?.to !== "string") throw new TypeError("invoke takes a message, such as deposit(key, data)");
+    return this.service(message.to.replace(/\/.*/s, "")).invoke(message, options);
+  }
+
+  /** Starts a run, unless the key has one. Throws `Conflict` if that has another input. */
+  start<Input = unknown, Result = unknown>(
+    workflow: Workflow<Input, Result> | string,
+    key: string,
+    ...rest: InputAnd<NoInfer<Input>, StartOptions>
+  ): Promise<RunHandle<Result>>;
+  async start(
+    workflow: Workflow | string,
+    key: string,
+    input?: unknown,
+    options: StartOptions = {},
+  ): Promise<RunHandle> {
+    return this.run(workflow, key).start(input, options);
+  }
+
+  /** The handle of a run. It makes no request. */
+  run<Result = unknown>(workflow: Workflow<never, Result> | string, key: string): RunHandle<Result> {
+    return new RunHandle(this.#transport, nameOf(workflow), key);
+  }
+
+  /** Iterates over a workflow's runs. A list by state uses an index, which lags. */
+  async *runs<Result = unknown>(
+    workflow: Workflow<never, Result> | string,
+    state?: RunState,
+  ): AsyncGenerator<RunStatus<Result>, void> {
+    const runs = this.service<RunStatus<Result>>(nameOf(workflow));
+    for await (const { key, document } of runs.list({ where: state && { state } })) yield { ...document, key };
   }
 
   /** Retries a write under its idempotency key. Nine minutes after the first attempt, it stays unknown. */

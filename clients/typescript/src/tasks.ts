@@ -1,6 +1,7 @@
 // Runs a task: one entity's messages in order, under a lease, and the writes with their results.
 import { setTimeout as sleep } from "node:timers/promises";
 
+import type { Drivers } from "./driver.js";
 import { fromProblem, InvalidRequest, type Problem, Unavailable } from "./errors.js";
 import { copy, HandlerEntity, type HandlerFunction, isEmpty, Refuse } from "./handling.js";
 import { type JsonObject, stringify } from "./json.js";
@@ -73,6 +74,7 @@ export class TaskRunner {
   constructor(
     private readonly transport: Transport,
     private readonly functions: ReadonlyMap<string, HandlerFunction>,
+    private readonly drivers: Drivers,
     private readonly isStopping: () => boolean,
     private readonly report: (text: string, cause?: unknown) => void,
   ) {
@@ -97,6 +99,13 @@ export class TaskRunner {
     if (after.length > 0) await Promise.allSettled(after);
     const settled = await earlier;
     try {
+      if (this.drivers.serves(run.task)) {
+        const outcome = await this.drivers.drive(run.task, earlier !== undefined);
+        stopRenewing();
+        if (typeof outcome === "string") await this.#send(run, [result(run.front, { error: text(outcome) })], false);
+        else if (!outcome) await this.#extend(run, 0);
+        return undefined;
+      }
       if (settled?.covers(run.task)) return settled;
       await this.#handleAll(run);
       if (run.results.length > 0) await this.#commit(run, false);

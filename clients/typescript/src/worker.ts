@@ -3,11 +3,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client } from "./client.js";
 import type { Handler } from "./commit.js";
+import { Drivers } from "./driver.js";
 import { Unavailable } from "./errors.js";
 import type { HandlerFunction } from "./handling.js";
 import type { JsonObject } from "./json.js";
 import type { WorkerOptions } from "./options.js";
-import { checkNames } from "./requests.js";
+import type { Program } from "./program.js";
+import { checkCount, checkNames } from "./requests.js";
 import type { Settings } from "./settings.js";
 import { TaskRunner } from "./tasks.js";
 import { Transport } from "./transport.js";
@@ -20,6 +22,8 @@ export class Worker {
   readonly #settings: Settings;
   readonly #options: Required<WorkerOptions>;
   readonly #functions = new Map<string, HandlerFunction>();
+  readonly #workflows = new Map<string, Program>();
+  readonly #abandoned = new AbortController();
   #isStopping = false;
 
   constructor(client: Client, options: WorkerOptions = {}) {
@@ -42,11 +46,17 @@ export class Worker {
     return this;
   }
 
+  /** @internal */
+  workflow(name: string, program: Program): void {
+    this.#workflows.set(name, program);
+  }
+
   /** Serves until `stop`, SIGINT or SIGTERM. A second signal is not caught. */
   async run(): Promise<void> {
-    if (this.#functions.size === 0) throw new TypeError("the worker has no handlers");
+    if (this.#functions.size + this.#workflows.size === 0) throw new TypeError("the worker has no handlers");
     // Its own connections, so that it never queues behind calls that wait for its replies.
     const transport = new Transport(this.#settings);
+    this.#abandoned.signal.addEventListener("abort", () => transport.close());
     const running = new Set<Promise<void>>();
     const stop = (): void => {
       this.stop();
@@ -67,10 +77,19 @@ export class Worker {
     this.#isStopping = true;
   }
 
+  /** @internal Stops without waiting for steps, and writes nothing more. `run` may then reject. */
+  abandon(): void {
+    this.stop();
+    this.#abandoned.abort();
+  }
+
   async #pull(transport: Transport, running: Set<Promise<void>>): Promise<void> {
     const { concurrency, batch, onError } = this.#options;
     const report = (text: string, cause?: unknown) => onError(new Error(text, cause === undefined ? {} : { cause }));
-    const runner = new TaskRunner(transport, this.#functions, () => this.#isStopping, report);
+    const isStopping = () => this.#isStopping;
+    const drivers = new Drivers(transport, this.#workflows, isStopping, report);
+    this.#abandoned.signal.addEventListener("abort", () => drivers.abandon());
+    const runner = new TaskRunner(transport, this.#functions, drivers, isStopping, report);
     let onFreeSlot = (): void => {};
     let pause = 50;
     while (!this.#isStopping) {
@@ -79,7 +98,8 @@ export class Worker {
         continue;
       }
       try {
-        const tasks = await pull(transport, [...this.#functions.keys()], concurrency - running.size, batch);
+        const names = [...this.#functions.keys(), ...[...this.#workflows.keys()].map((name) => `${name}.run`)];
+        const tasks = await pull(transport, names, concurrency - running.size, batch);
         for (const task of [...tasks.filter(({ alone }) => !alone), ...tasks.filter(({ alone }) => alone)]) {
           const handling = runner.run(task, task.alone ? [...running] : []).finally(() => {
             running.delete(handling);
@@ -97,11 +117,5 @@ export class Worker {
         await sleep(Math.random() * (pause = Math.min(2 * pause, 2000)));
       }
     }
-  }
-}
-
-function checkCount(name: string, value: number, most: number): void {
-  if (!Number.isInteger(value) || value < 1 || value > most) {
-    throw new RangeError(`${name} must be a whole number from 1 to ${most}, not ${value}`);
   }
 }
