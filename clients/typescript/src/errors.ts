@@ -41,6 +41,9 @@ export class IsxError extends Error {
 /** The context, an address or a credential file cannot be used. */
 export class ConfigurationError extends IsxError {}
 
+/** `isxctl schema apply` has refused the schemas, or could not reach the cluster. The text is its own. */
+export class SchemaRefused extends IsxError {}
+
 /** The write may have taken effect. Pass this error to the client's `resolve`. */
 export class UnknownOutcome extends IsxError {
   readonly outcome = "unknown";

@@ -1,3 +1,5 @@
+export { App, type ApplyOptions, type WorkflowOptions } from "./app.js";
+export { currentStep, type StepContext } from "./attempts.js";
 export { CallHandle, CallPending } from "./calls.js";
 export { Client } from "./client.js";
 export {
@@ -10,6 +12,7 @@ export {
   type Message,
   type TimerOptions,
 } from "./commit.js";
+export type { DeclaredHandler, EntityType, HandlerSettings } from "./entities.js";
 export {
   AccessDenied,
   CertificateError,
@@ -24,14 +27,20 @@ export {
   NotRetained,
   type Problem,
   Refused,
+  SchemaRefused,
   Unavailable,
   UnknownOutcome,
 } from "./errors.js";
 export { FakeEntity, fakeMessage } from "./fake.js";
+export type { Flow } from "./flow.js";
 export { HandlerEntity, type HandlerFunction, Refuse } from "./handling.js";
-export { Decimal, type Integer, type JsonObject, type Numeric, parse, stringify } from "./json.js";
+export { Decimal, type Integer, type Json, type JsonObject, type Numeric, parse, stringify } from "./json.js";
 export type * from "./options.js";
+export { CallFailed, Cancelled, StepFailed, TimedOut } from "./outcomes.js";
 export type * from "./results.js";
+export { RunCancelled, RunError, RunFailed, RunHandle, RunPending } from "./runs.js";
+export type { Schema } from "./schemas.js";
 export { Service } from "./service.js";
 export type { VersionWatch, Watch } from "./watch.js";
 export { Worker } from "./worker.js";
+export type { Workflow } from "./workflow.js";

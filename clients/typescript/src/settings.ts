@@ -70,8 +70,8 @@ function checkAddress(address: string): string {
   );
 }
 
-function withContext(options: ClientOptions): ClientOptions {
-  const { ISX_CONFIG, ISX_CONTEXT, XDG_CONFIG_HOME: folder = "" } = process.env;
+export function withContext(options: ClientOptions, environment = process.env): ClientOptions {
+  const { ISX_CONFIG, ISX_CONTEXT, XDG_CONFIG_HOME: folder = "" } = environment;
   const file = ISX_CONFIG || path.join(path.isAbsolute(folder) ? folder : `${homedir()}/.config`, "isx/contexts.toml");
   if (!existsSync(file))
     throw new ConfigurationError(`${file} does not exist; run \`isxctl dev up\`, or pass addresses`);
