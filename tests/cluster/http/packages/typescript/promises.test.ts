@@ -1,0 +1,234 @@
+// What JavaScript adds to workflows: eager promises, Promise.all and Promise.race, and mistakes with `await`.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+
+import * as isx from "isx-client";
+import { z } from "zod";
+
+import { act, block, broken, done, listOf, reports, sameType, start, until } from "./support.js";
+
+const app = new isx.App();
+
+/** A promise that the test resolves. */
+function gate(): { opened: Promise<void>; open: () => void } {
+  let open = (): void => {};
+  return { opened: new Promise((resolve) => (open = resolve)), open };
+}
+
+const gates = { slow: gate(), late: gate() };
+
+const together = app.workflow("together", async (flow) => {
+  const order: string[] = [];
+  async function chain(name: string, first: () => unknown): Promise<string> {
+    await flow.step({ name }, first);
+    order.push(name);
+    await flow.send("together", flow.key, "signal", { name: "echo", value: name });
+    return flow.step(act, `${flow.key} ${name}`);
+  }
+  const results = await Promise.all([chain("slow", () => gates.slow.opened), chain("fast", () => {})]);
+  const [a, b] = [flow.step(act, "a"), flow.step(act, "refuse")];
+  const settled = (await Promise.allSettled([a, b])).map(({ status }) => status);
+  await flow.signal("go");
+  return { order, results, settled };
+});
+
+const several = app.workflow("several", async (flow) => {
+  flow.compensate(() => flow.step(act, `${flow.key} undo`));
+  const helper = async () => void (await flow.step(block, `${flow.key} b`));
+  await Promise.all([flow.step(block, `${flow.key} a`), helper(), flow.sleep({ days: 1 }), flow.signal("never")]);
+});
+
+const stale = app.workflow("stale", async (flow) => {
+  const timeOut = async () => flow.sleep({ days: 1 });
+  await Promise.race([flow.signal("go"), timeOut()]);
+  await flow.step(
+    { name: "survive" },
+    () => (act(`${flow.key} survive`), once(isx.currentStep().signal, "abort").then(() => {})),
+  );
+  await flow.step(act, `${flow.key} after`);
+});
+
+const losers = app.workflow("losers", async (flow) => {
+  const helper = async () => flow.step(block, `${flow.key} block`);
+  return Promise.race([helper(), flow.sleep({ days: 1 }), flow.signal("go")]);
+});
+
+const values = app.workflow("values", async (flow) => {
+  const make = () => ({ at: new Date(0), big: 2n ** 60n, gone: undefined, method() {}, list: [new Date(0)] });
+  const made = await flow.step(make);
+  sameType<typeof made, { at: string; big: isx.Integer; gone: undefined; list: string[] }>();
+  const nothing = await flow.step({ name: "nothing" }, async () => {});
+  sameType<typeof nothing, null>();
+  const pair = await flow.all([() => flow.step(act, "x"), async () => 1]);
+  sameType<typeof pair, [string, number]>();
+  const numbered = flow.map([10, 20], (item, index) => flow.step({ name: "add" }, () => item + index));
+  await flow.step(act, "between");
+  const sleeps = await flow.map([0], (seconds) => flow.sleep({ seconds }));
+  return { sleeps, made, nothing, pair, numbered: await listOf(numbered), now: flow.now() };
+});
+
+const MISTAKES: Record<string, [error: RegExp, make: (flow: isx.Flow) => unknown]> = {
+  bug: [/SyntaxError/, (flow) => flow.all([() => flow.sleep({ days: 1 }), () => JSON.parse("{")])],
+  body: [
+    /SyntaxError/,
+    async (flow) => {
+      for await (const one of flow.map([0, 1], (item) => item && flow.sleep({ days: 1 }))) JSON.parse(`{${one}`);
+    },
+  ],
+  timer: [/only the operations of its flow/, () => sleep(1)],
+  endless: [/only the operations of its flow/, () => new Promise(() => {})],
+  branch: [/only the operations of its flow/, (flow) => flow.all([() => flow.sleep({ days: 1 }), () => sleep(1)])],
+  rejection: [/only the operations of its flow/, () => sleep(1).then(() => JSON.parse("{"))],
+  forgotten: [/step act was never awaited/, (flow) => void flow.step(act, "refuse")],
+  map: [/map was never awaited/, (flow) => void flow.map([1], () => flow.step(act, "forgotten"))],
+  helper: [
+    /an async function was never awaited/,
+    (flow) => void (async () => void (await flow.step(act, "forgotten")))(),
+  ],
+  thrown: [/never awaited, and has failed: SyntaxError/, () => void (async () => JSON.parse("{"))()],
+  eager: [/flow.all needs a function/, (flow) => flow.all([flow.step(act, "forgotten") as never])],
+  unnamed: [/has no name/, (flow) => flow.step(() => 1)],
+  number: [/a sleep must have days, hours, minutes or seconds/, (flow) => flow.sleep(5 as never)],
+  service: [/no service `nowhere`/, (flow) => flow.call("nowhere", "k", "add")],
+  result: [/its result cannot be recorded/, (flow) => flow.step({ name: "set" }, () => new Set())],
+};
+
+const mistaken = app.workflow("mistaken", async (flow) => {
+  flow.compensate(() => flow.step(act, `${flow.key} undo`));
+  await flow.step(act, `${flow.key} first`);
+  if (broken.has(flow.key)) await MISTAKES[flow.key]?.[1](flow);
+  return "mended";
+});
+
+const nested = app.workflow("nested", async (flow) => {
+  await flow.step({ name: "outer", attempts: 1 }, () => flow.sleep({ days: 1 }));
+});
+
+const typed = app.workflow("typed", async (flow) => flow.signal("n", { schema: z.object({ n: z.int() }) }));
+
+const late = app.workflow("late", async (flow) => {
+  await Promise.all([flow.signal("go"), gates.late.opened.then(() => flow.step(act, `${flow.key} foreign`))]);
+});
+
+let watched: WeakRef<object> | undefined;
+let finallyBlocks = 0;
+
+const dropped = app.workflow("dropped", async (flow) => {
+  const local = {};
+  watched = new WeakRef(local);
+  try {
+    await flow.all([() => flow.step(block, `${flow.key} block`), () => flow.sleep({ days: 1 })]);
+    return local;
+  } finally {
+    finallyBlocks++;
+  }
+});
+
+const isxd = await start(app);
+const { client } = isxd;
+
+test("Promise.all keeps the order of its steps in a replay", async () => {
+  const run = await client.start(together, "t");
+  await until(() => done("t").length === 1);
+  gates.slow.open();
+  await isxd.settle();
+  await isxd.deploy(app);
+  await run.signal("go");
+  const expected = { order: ["fast", "slow"], results: ["t slow", "t fast"], settled: ["fulfilled", "rejected"] };
+  assert.deepEqual([await run.result(), done("t")], [expected, ["fast", "slow"]]);
+});
+
+test("a cancellation reaches all operations of a Promise.all, before the compensations", async () => {
+  const run = await client.start(several, "all");
+  await until(() => done("all").length === 2);
+  await run.cancel();
+  await assert.rejects(run.result(), isx.RunCancelled);
+  const steps = (await listOf(run.journal())).filter(({ kind }) => kind === "step");
+  assert.deepEqual(steps.map(({ id, cancelled }) => [id, cancelled]).sort(), [
+    ["1", true],
+    ["2", true],
+    ["c1.0.1", undefined],
+  ]);
+  assert.equal(steps.at(-1)?.id, "c1.0.1");
+});
+
+test("the loser of a Promise.race does not consume a cancellation", async () => {
+  const run = await client.start(stale, "stale");
+  await run.signal("go");
+  await until(() => done("stale").length === 1);
+  await run.cancel();
+  await assert.rejects(run.result(), isx.RunCancelled);
+  assert.deepEqual(done("stale"), ["survive"]);
+});
+
+test("the losers of a Promise.race are cancelled when the function ends", async () => {
+  const run = await client.start(losers, "losers");
+  await until(() => done("losers").length === 1);
+  await run.signal("go", 1);
+  assert.equal(await run.result(), 1);
+});
+
+test("results are what JSON makes of them, and branches number their own operations", async () => {
+  const run = await client.start(values, "v");
+  const { now, ...result } = await run.result();
+  assert.equal(now satisfies string, new Date(now).toISOString());
+  const at = new Date(0).toISOString();
+  sameType<typeof result.sleeps, null[]>();
+  assert.deepEqual(result, {
+    sleeps: [null],
+    made: { at, big: 2n ** 60n, list: [at] },
+    nothing: null,
+    pair: ["x", 1],
+    numbered: [10, 21],
+  });
+  const ids = (await listOf(run.journal())).flatMap(({ id }) => id ?? []);
+  assert.deepEqual(ids.sort(), ["1", "2", "3.0.1", "4.0.1", "4.1.1", "5", "6.0.1"]);
+});
+
+for (const [name, [error]] of Object.entries(MISTAKES)) {
+  test(`the mistake "${name}" parks the run until it is mended`, async () => {
+    broken.add(name);
+    const run = await client.start(mistaken, name);
+    await assert.rejects(run.result(), (pending: isx.RunPending) => {
+      assert.equal(pending.run.state, "parked");
+      assert.match(pending.message, error);
+      return true;
+    });
+    broken.clear();
+    await isxd.isxctl("handler", "retry", "mistaken", "--key", name);
+    assert.deepEqual([await run.result(), done(name)], ["mended", ["first"]]);
+  });
+}
+
+test("a step cannot use the flow, and a signal must fit its schema", async () => {
+  await assert.rejects((await client.start(nested, "n")).result(), /RunFailed: .*and not in a step/);
+  const run = await client.start(typed, "t");
+  await run.signal("n", { n: "1" });
+  await assert.rejects(run.result(), /is parked: TypeError: the signal n does not fit its type: n: /);
+  assert.throws(isx.currentStep, /only in a function that flow.step runs/);
+});
+
+test("code that continues after a foreign promise begins nothing", async () => {
+  const run = await client.start(late, "late");
+  await until(async () => (await run.status()).waiting === "signal go");
+  await isxd.settle();
+  gates.late.open();
+  await run.signal("go");
+  await assert.rejects(run.result(), /is parked: .*only the operations of its flow/);
+  assert.deepEqual(done("late"), []);
+  assert(reports.some((text) => text.startsWith("late/late ")));
+});
+
+test("a run that the worker drops is garbage, and none of its code runs", async () => {
+  setFlagsFromString("--expose-gc");
+  const collect = runInNewContext("gc") as () => void;
+  const run = await client.start(dropped, "dropped");
+  await until(() => done("dropped").length === 1);
+  await run.cancel({ force: true });
+  await until(() => (collect(), !watched?.deref()));
+  assert.equal(finallyBlocks, 0);
+});
