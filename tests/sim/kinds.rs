@@ -120,6 +120,8 @@ kinds! {
     LateParcels: 9, 10;
     /// Another kind whose services keep history, and whose streams carry every version.
     History: 6, 8;
+    /// Beside the handlers, runs of a workflow are started, signalled, cancelled and deleted, and their workers overlap.
+    Workflows: 6, 6;
 }
 
 impl Kind {
@@ -289,6 +291,7 @@ impl Kind {
             Kind::Reclaiming => reclaiming(usual),
             Kind::History => with_history(usual),
             Kind::Handlers => handling(usual),
+            Kind::Workflows => with_a_workflow(handling(usual)),
             Kind::Paging => Options {
                 families: true,
                 parks: seed % 3 == 1,
@@ -526,6 +529,19 @@ fn handling(usual: Options) -> Options {
         backs_up: seed % 9 == 2,
         plan: Some(plan),
         ..usual
+    }
+}
+
+fn with_a_workflow(run: Options) -> Options {
+    let mut plan = run.faults();
+    plan.knobs |= isx_core::knobs::tiny(&["RUN_SWEEP_ROWS"]);
+    // A sleep follows the wall clock, so one that is years off would keep a run open. `Handlers` has timers with such clocks.
+    plan.kinds.retain(|&kind| kind != Fault::WallClock);
+    Options {
+        workflows: true,
+        retains: (run.seed % 6 == 1).then_some(Retains::Everything),
+        plan: Some(plan),
+        ..run
     }
 }
 

@@ -47,6 +47,14 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("pairs with lost effects", sum(|run| run.recovered[3]), 0),
             ("pairs with lost causes", sum(|run| run.recovered[4]), 0),
         ],
+        Kind::Workflows => vec![
+            ("completed runs", sum(|run| run.runs[0]), 3 * runs),
+            ("restarts", sum(|run| run.runs[1]), runs),
+            ("results of children", sum(|run| run.runs[2]), runs),
+            ("signals", sum(|run| run.runs[3]), runs),
+            ("backups", sum(|run| run.backups[0]), 0),
+            ("merges", merges, 0),
+        ],
         Kind::Handlers => {
             let mut counts = vec![
                 ("committed runs", sum(|run| run.handled[0]), 20 * runs),
@@ -259,6 +267,14 @@ in_parts!(handlers_under_faults_commit_once: part_1 part_2 part_3 part_4 part_5 
 fn handlers_under_faults_commit_once(part: Part) {
     let reports = run_part(part, Kind::Handlers, 2_000);
     let counts = counts(Kind::Handlers, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
+}
+
+in_parts!(workflows_under_faults_record_each_step_once: part_1 part_2 part_3 part_4);
+fn workflows_under_faults_record_each_step_once(part: Part) {
+    let reports = run_part(part, Kind::Workflows, 1_000);
+    let counts = counts(Kind::Workflows, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }

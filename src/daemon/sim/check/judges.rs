@@ -29,6 +29,8 @@ pub struct Judges {
     pub mail: Mail,
     /// S3 ONCE and S4 WHOLE of handlers and timers.
     pub work: Work,
+    /// S3 ONCE of workflows.
+    pub runs: super::Runs,
     /// S3 LEDGER.
     pub ledger: Ledger,
     /// S4 WHOLE of combined objects.

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | S1 LIN | `lin.rs`, `hedged.rs` |
 //! | S2 NOFAIL | `no_fail.rs`, `hedged.rs` |
-//! | S3 ONCE | `once.rs` (requests), `mail.rs` (messages), `work.rs` (handlers and timers) |
+//! | S3 ONCE | `once.rs` (requests), `mail.rs` (messages), `work.rs` (handlers and timers), `runs.rs` (workflows) |
 //! | S3 LEDGER | `ledger.rs`, `bank.rs` |
 //! | S4 WHOLE | `mail.rs`, `parking.rs`, `family.rs`, `indexes.rs`, `work.rs` |
 //! | S5 COVER | `cover.rs` |
@@ -63,6 +63,7 @@ mod parking;
 mod past;
 mod recovered;
 mod rot;
+mod runs;
 mod same;
 mod serve;
 mod stamps;
@@ -100,6 +101,7 @@ pub use parking::{Name, Parking};
 pub use past::{Past, Tapped};
 pub(crate) use recovered::Recovered;
 pub(crate) use rot::{ailing, scan_error};
+pub use runs::Runs;
 pub use same::Same;
 pub(crate) use serve::judge_findings;
 pub use serve::{Judged, SickReport};

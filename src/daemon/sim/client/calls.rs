@@ -47,6 +47,9 @@ impl Client {
         if !turn.stage.is_in_effect {
             return self.start_family(turn);
         }
+        if turn.stage.has_workflow && self.rng.u32(..5) > 0 {
+            return self.start_run_request(turn);
+        }
         let key = LASTING[self.rng.usize(..LASTING.len())];
         let job = turn.work.add_job(key, Via::Client, None);
         let change = if self.rng.u32(..3) == 0 {

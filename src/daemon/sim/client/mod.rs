@@ -9,6 +9,7 @@
 //! | `budget.rs` | reserve, confirm and cancel, and put entities for a time |
 //! | `bank.rs` | transfer money with commits; confirm in part and refund |
 //! | `calls.rs`, `worker.rs` | call handlers, and run them |
+//! | `runs.rs` | start, signal and cancel the runs of a workflow, and write their turns |
 //! | `family.rs` | put combined objects, and change parents and children |
 //! | `churn.rs` | create and delete entities, which are then reclaimed |
 //! | `visits.rs` | use a service that is created and dropped over and over |
@@ -48,6 +49,7 @@ mod library;
 mod messages;
 mod operator;
 mod orders;
+pub mod runs;
 pub mod schemas;
 mod task;
 mod visits;
@@ -75,6 +77,8 @@ pub struct Stage {
     pub has_families: bool,
     /// The schema is the bank's.
     pub is_bank: bool,
+    /// One service is a workflow.
+    pub has_workflow: bool,
     /// Schemas have messages parked that are refused.
     pub parks: bool,
     /// Rows go bad: what has one copy only would be lost, and rightly called so.
@@ -120,6 +124,8 @@ pub struct Turn<'a> {
     pub once: &'a mut Once,
     /// Judges handlers and timers.
     pub work: &'a mut Work,
+    /// Judges workflows.
+    pub runs: &'a mut crate::check::Runs,
     /// What it wants done.
     pub acts: &'a mut Vec<Act>,
 }

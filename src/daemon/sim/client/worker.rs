@@ -30,6 +30,8 @@ pub(super) struct Agenda {
     /// The rest of each task that has early results on their way, by the last run among those.
     remainders: BTreeMap<u64, Task>,
     takes_early_results: bool,
+    /// What each turn that is on its way knows of its run.
+    pub(super) journals: BTreeMap<isx_protocol::id::RequestId, Vec<serde_json::Value>>,
 }
 
 enum Step {
@@ -44,7 +46,7 @@ impl Agenda {
         self.steps.insert((at, self.added), step);
     }
 
-    fn ask(&mut self, at: Time, request: Request) {
+    pub(super) fn ask(&mut self, at: Time, request: Request) {
         self.add(at, Step::Send(request, Vec::new()));
     }
 }
@@ -72,22 +74,25 @@ impl Client {
         let (request, runs) = match due.map(|first| first.remove()) {
             Some(Step::Send(request, runs)) => (request, runs),
             Some(Step::Run(task)) => self.run_task(&task, turn),
-            None => (self.pull(), Vec::new()),
+            None => (self.pull(turn.stage.has_workflow), Vec::new()),
         };
         let role = request.role();
         self.begin(turn, Kind::Work(runs), request, role);
     }
 
     /// True once in so many times, while the worker makes mistakes.
-    fn errs(&mut self, once_in: u32) -> bool {
+    pub(super) fn errs(&mut self, once_in: u32) -> bool {
         self.mode == Mode::Work && self.rng.u32(..once_in) == 0
     }
 
-    fn pull(&mut self) -> Request {
+    fn pull(&mut self, has_workflow: bool) -> Request {
         let left_out = self.errs(4).then(|| HANDLERS[self.rng.usize(..HANDLERS.len())]);
         let served = HANDLERS.into_iter().filter(|&name| Some(name) != left_out);
         let pull = Box::new(Pull {
-            handlers: served.map(|name| HandlerName::new(SERVICE, name)).collect(),
+            handlers: served
+                .map(|name| HandlerName::new(SERVICE, name))
+                .chain(has_workflow.then(|| HandlerName::new(super::runs::SERVICE, isx_protocol::workflow::HANDLER)))
+                .collect(),
             max_tasks: self.rng.u32(1..4),
             max_messages: [1, 3, 16, 16][self.rng.usize(..4)],
             lease_ms: self.rng.u32(150..400),
@@ -300,6 +305,9 @@ impl Client {
         response: Response,
         turn: &mut Turn<'_>,
     ) -> Result<(), Violation> {
+        if super::runs::is_for_run(request) {
+            return self.take_run(request, &response, turn);
+        }
         let answer = match &response {
             Response::Inbox(answer) => &**answer,
             Response::Written(_) if runs.is_empty() => return Ok(()),
@@ -327,6 +335,9 @@ impl Client {
             _ if tasks.as_ref().is_some_and(Vec::is_empty) => {
                 let key = [&LASTING[..], &FLEETING].concat()[self.rng.usize(..LASTING.len() + FLEETING.len())];
                 self.agenda.ask(turn.now, show(key));
+                if turn.stage.has_workflow {
+                    self.retry_a_run(turn);
+                }
             }
             _ if let Some(assignments) = &tasks => {
                 for Assignment {
@@ -335,6 +346,10 @@ impl Client {
                     ..
                 } in assignments
                 {
+                    if task.service == super::runs::SERVICE {
+                        self.plan_run(task, turn);
+                        continue;
+                    }
                     self.agenda.takes_early_results |= takes_early_results;
                     if task.document.is_some() && LASTING.contains(&task.key.as_str()) {
                         turn.work.existing.insert(task.key.clone());

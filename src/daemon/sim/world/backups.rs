@@ -315,6 +315,7 @@ impl World {
             plan: Some(plan),
             bank: self.workers.is_empty(),
             handlers: !self.workers.is_empty(),
+            workflows: self.stage.has_workflow,
             follows: false,
             ..Options::new(!self.seed)
         });

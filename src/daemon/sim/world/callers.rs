@@ -141,6 +141,7 @@ impl World {
             stage: &self.stage,
             once: &mut self.judges.once,
             work: &mut self.judges.work,
+            runs: &mut self.judges.runs,
             acts: &mut acts,
         };
         let taken = take(&mut self.clients[client], &mut turn);

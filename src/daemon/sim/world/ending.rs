@@ -350,6 +350,7 @@ impl World {
             cuts: self.backups.continuous.counts,
             recovered: self.in_place.as_ref().map_or([0; 6], |own| own.counts),
             handled: self.judges.work.counts(),
+            runs: self.judges.runs.counts(),
             while_finalizing: self
                 .upgrade
                 .iter()

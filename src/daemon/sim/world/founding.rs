@@ -52,7 +52,7 @@ impl World {
         // Of fewer than three replicas no majority can tell which is right.
         plan.kinds.retain(|&kind| kind != Fault::Rot || nodes >= 3);
         // It is the conductor that closes the shards of what is dropped.
-        plan.conducts |= options.visits || options.indexes;
+        plan.conducts |= options.visits || options.indexes || options.workflows;
         let usual_clients = rng.usize(match options.handlers {
             true => 7..9,
             false => 5..if options.reclaims { 7 } else { 10 },
@@ -214,6 +214,12 @@ impl World {
                 keys,
                 schemas: match options.families {
                     true => schemas::drawn(options.seed, options.indexes, options.parks),
+                    false if options.workflows => [
+                        (calls::SERVICE, calls::SCHEMA),
+                        (crate::client::runs::SERVICE, crate::client::runs::SCHEMA),
+                    ]
+                    .map(|(service, text)| (service.to_owned(), text.to_owned()))
+                    .into(),
                     false if options.handlers => vec![(calls::SERVICE.to_owned(), calls::SCHEMA.to_owned())],
                     false if options.bank => vec![("campaign".to_owned(), crate::client::bank::SCHEMA.to_owned())],
                     false => Vec::new(),
@@ -221,6 +227,7 @@ impl World {
                 is_in_effect: false,
                 has_families: options.families,
                 is_bank: options.bank,
+                has_workflow: options.workflows,
                 parks: options.parks,
                 reclaims: options.reclaims,
                 rots: plan.kinds.contains(&Fault::Rot),

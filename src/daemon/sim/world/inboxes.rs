@@ -63,7 +63,9 @@ impl World {
             };
             all.extend(stats);
         }
-        let all = HandlerStats::merge(all).into_iter();
+        let all = HandlerStats::merge(all)
+            .into_iter()
+            .filter(|stats| stats.name.service == SERVICE);
         let counts = all.map(|stats| (stats.name.handler, (stats.waiting, stats.parked)));
         Ok(counts.filter(|(_, counts)| *counts != (0, 0)).collect())
     }

@@ -43,6 +43,8 @@ pub struct Options {
     pub bank: bool,
     /// Clients call handlers, and workers run them.
     pub handlers: bool,
+    /// Beside the handlers, the other service is a workflow.
+    pub workflows: bool,
     /// A service comes and goes.
     pub visits: bool,
     /// Some clients send each write several times, through any nodes, and lose answers; nodes take few requests at a time, and
@@ -89,6 +91,7 @@ impl Options {
             indexes: false,
             bank: false,
             handlers: false,
+            workflows: false,
             visits: false,
             hedges: false,
             orders: false,
@@ -191,6 +194,8 @@ pub struct Report {
     pub retained: [u64; 2],
     /// Committed runs of handlers, callbacks, timers, skipped messages, and chains of more than 16 messages.
     pub handled: [u64; 5],
+    /// Completed runs of the workflow, restarts, results of children, and signals.
+    pub runs: [u64; 4],
     /// What happened while an upgrade was being finalized.
     pub while_finalizing: BTreeSet<&'static str>,
     /// How often a process died in each crash window.
