@@ -4,6 +4,7 @@ mod commit;
 mod handlers;
 mod history;
 mod paths;
+mod workflows;
 
 use std::collections::BTreeMap;
 
@@ -77,6 +78,9 @@ fn document<'a>(services: impl Iterator<Item = (&'a str, Option<&'a Schema>)>) -
         {
             schemas[format!("{name}.{}.params", handler.name)] = handlers::params(handler);
             schemas[format!("{name}.{}.replied", handler.name)] = handlers::replied(handler.reply.as_ref());
+        }
+        if let Some(workflow) = schema.and_then(Schema::workflow) {
+            schemas[format!("{name}.input")] = workflow.input.as_ref().map_or(json!({}), handlers::typed);
         }
         all.extend(paths::of(name, schema));
     }

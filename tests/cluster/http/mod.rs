@@ -28,6 +28,7 @@ mod site;
 mod tokens;
 mod traces;
 mod web;
+mod workflows;
 
 use web::{Web, ask_on, with_type};
 

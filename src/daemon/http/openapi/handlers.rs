@@ -30,7 +30,7 @@ pub(super) fn replied(reply: Option<&FieldType>) -> Value {
     )
 }
 
-fn typed(kind: &FieldType) -> Value {
+pub(super) fn typed(kind: &FieldType) -> Value {
     let FieldType::Object(fields) = kind else {
         return value(kind);
     };
@@ -78,7 +78,8 @@ pub(super) fn all() -> Value {
         "Work": work(),
         "WorkAnswer": object(&json!({
             "receipts": array(&receipt), "extended": array(&boolean), "lost": array(&boolean), "tasks": array(&reference("Task")),
-        }), &["lost"]),
+            "turns": array(&reference("TurnReceipt")),
+        }), &["lost", "turns"]),
     })
 }
 
@@ -104,6 +105,7 @@ fn work() -> Value {
         "additionalProperties": false,
         "properties": {
             "results": bounded(object(&results, &["keepLease"])),
+            "turns": bounded(reference("Turn")),
             "extend": bounded(object(&json!({"entity": entity, "id": text, "seconds": seconds}), &[])),
             "handlers": {"type": "array", "items": handler, "minItems": 1, "maxItems": PULL_HANDLERS_MAX},
             "maxTasks": count, "maxMessages": count, "leaseSeconds": seconds, "waitSeconds": seconds,

@@ -54,7 +54,17 @@ const OF_HANDLERS: [Route<'static>; 4] = [
 ];
 
 #[rustfmt::skip]
-const OF_CLUSTER: [Route<'static>; 4] = [
+const OF_WORKFLOW: [Route<'static>; 5] = [
+    ["post", "/{key}/run", "startRun", "Starts a run, unless the key has one", ".input", ".stored"],
+    ["get", "/{key}/run", "run", "Reads a run, or waits for its end", "", ".stored"],
+    ["post", "/{key}/run/signals/{name}", "signalRun", "Sends a signal to a run", "Signal", "Signalled"],
+    ["post", "/{key}/run/cancel", "cancelRun", "Cancels a run, unless it has ended", "CancelRun", "RunCancelled"],
+    ["get", "/{key}/run/journal", "journal", "Reads a page of a run's journal", "", "Journal"],
+];
+
+#[rustfmt::skip]
+const OF_CLUSTER: [Route<'static>; 5] = [
+    ["post", "/v1/_time", "skipTime", "Skips time on a development cluster, and waits until it is quiet", "SkipTime", "Skipped"],
     ["post", "/v1/_work", "work", "Commits a worker's results, renews its leases, and pulls tasks", "Work", "WorkAnswer"],
     ["post", "/v1/_get", "getMany", "Reads many entities, each with its own outcome", "Keys", "Entities"],
     ["post", "/v1/_batch", "batch", "Runs many commits, each with its own outcome; it is not atomic", "Batch", "Outcomes"],
@@ -112,6 +122,9 @@ pub(super) fn of(service: &str, schema: Option<&Schema>) -> Map<String, Value> {
     // Only a schema can accept calls and timers.
     if let Some(schema) = schema {
         OF_HANDLERS.into_iter().for_each(&mut add);
+        if schema.workflow().is_some() {
+            OF_WORKFLOW.into_iter().for_each(&mut add);
+        }
         for Handler { name, .. } in schema.handlers().filter(|handler| handler.clients) {
             add([
                 "post",
@@ -157,6 +170,7 @@ fn responses(name: &str, content: &Value) -> Value {
         "get" => json!({"200": answer("The document"), "304": {"description": "It has not changed"}}),
         "post" => json!({"200": answer("A dry run"), "201": answer("It was created")}),
         "put" => json!({"200": answer("It was replaced"), "201": answer("It was created")}),
+        "startRun" => json!({"200": answer("The key has a run already"), "201": answer("It was started")}),
         _ => json!({"200": answer("Success")}),
     };
     match name {
@@ -185,9 +199,11 @@ fn responses(name: &str, content: &Value) -> Value {
 
 fn parameters(method: &str, path: &str, name: &str) -> Value {
     let is_call = name.starts_with(CALL);
+    let is_to_run = ["startRun", "signalRun", "cancelRun"].contains(&name);
+    let is_other = ["getMany", "work", "cancelCall", "eraseHistory", "skipTime"].contains(&name);
     let (is_list, is_write, has_key) = (
         name == "list",
-        method != "get" && !is_call && !["getMany", "work", "cancelCall", "eraseHistory"].contains(&name),
+        method != "get" && !is_call && !is_to_run && !is_other,
         path.contains("{key}"),
     );
     let has_pages = ["list", "messages", "children", "ledger", "timeline"].contains(&name);
@@ -211,6 +227,8 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (name == "getVersion", "path", "version", &json!({"type": "integer", "minimum": 1}), "The version's number"),
         (name == "getAt", "path", "time", &json!({"type": "string", "examples": ["2h"]}), "An RFC 3339 instant, or a duration that counts back from now"),
         (["request", "reply", "cancelCall"].contains(&name), "path", "id", own_key, "The request id or Idempotency-Key of the write"),
+        (name == "signalRun", "path", "name", &json!({"type": "string", "examples": ["approve"]}), "The signal's name"),
+        (name == "journal", "query", "after", &super::workflows::cursor(), "The `cursor` of the page before"),
         (is_list, "query", "prefix", text, "Only keys that begin with this"),
         (is_list, "query", "from", text, "Only keys from this one on"),
         (is_list, "query", "to", text, "Only keys before this one"),
@@ -234,9 +252,11 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (["put", "post", "patch"].contains(&name), "query", "ttlSeconds", &bodies::ttl_seconds(), "The time to live; a PUT without it removes it"),
         (is_call, "query", "deadlineSeconds", deadline, "The call is refused if it has no outcome after this time"),
         (name == "work", "header", "Prefer", text, "`isolation`: the worker runs a task with `alone` while it runs no other"),
-        (is_write || is_call, "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
+        (is_write || is_call || is_to_run, "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
         (is_write, "header", "Prefer", text, "`wait=N`: wait up to N seconds for the messages of the write"),
         (is_call || name == "reply", "header", "Prefer", text, "`wait=N`: wait up to N seconds for the reply"),
+        (["startRun", "run"].contains(&name), "header", "Prefer", text, "`wait=N`: wait up to N seconds for the run's end"),
+        (name == "skipTime", "header", "Prefer", text, "`wait=N`: wait up to N seconds for the cluster to be quiet"),
         (is_write && has_key || name == "get", "header", "If-Match", etag, "The ETag that the entity must have"),
         (["put", "commit"].contains(&name), "header", "If-None-Match", &one_of(&["*"]), "The entity must not exist"),
         (name == "get", "header", "If-None-Match", text, "An ETag that the caller has"),
