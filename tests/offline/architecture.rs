@@ -368,6 +368,15 @@ const NEVER: &[(&str, &str)] = &[
         "answers a read, and marks the write's outcome unknown",
     ),
     ("daemon/http/history.rs", "answers a read, which changes nothing"),
+    ("protocol/rpc/workflow.rs", "judges the length of a value alone"),
+    (
+        "daemon/http/workflow.rs",
+        "answers a read, and marks a start's outcome unknown",
+    ),
+    (
+        "daemon/shell/driver/surroundings.rs",
+        "refuses to skip time, which is not remembered",
+    ),
     ("daemon/http/inbox.rs", "reports an outcome from the entity's log"),
     ("daemon/http/problem.rs", "gives each code its status"),
     ("daemon/shell/gateway/caller.rs", "judges the length of a body alone"),
@@ -437,8 +446,9 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
     for sample in requests {
         let needle = format!("Request::{}", sample.variant);
         let asks = |line: &str| has(line, &needle) && !line.contains("matches!");
-        // The workers of 0.2.0 send `Pull`.
-        let is_asked = sample.variant == "Pull" || texts.iter().any(|text| text.lines().any(asks));
+        // The workers of 0.2.0 send `Pull`, and the packages send `SkipTime` through a gateway.
+        let is_asked =
+            ["Pull", "SkipTime"].contains(&&*sample.variant) || texts.iter().any(|text| text.lines().any(asks));
         let role = sample.value.role();
         match role {
             Role::Node => {

@@ -182,6 +182,7 @@ mod turns;
 mod unseal;
 mod verification;
 pub mod wire;
+mod workflows;
 
 fn founders(count: u64) -> Vec<NodeInfo> {
     (1..=count)

@@ -306,7 +306,11 @@ impl App {
 
     /// Every row of an inbox or a timer comes back from its backup record.
     pub(super) fn check_backup(&self) {
-        let range = KeyRange::all_of("campaign");
+        self.check_backup_of("campaign");
+    }
+
+    pub(super) fn check_backup_of(&self, service: &str) {
+        let range = KeyRange::all_of(service);
         for (row, value) in &self.cluster.nodes[&NodeId(1)].1.0 {
             let Some((_, kind, _)) = split_row_key(row).filter(|(entity, ..)| range.contains(entity)) else {
                 continue;

@@ -114,6 +114,10 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
                         results.clear();
                         return Needs::WholeService;
                     }
+                    if let InboxWrite::Turn(turn) = &mut **change {
+                        turn.entries.clear();
+                        return Needs::WholeService;
+                    }
                 }
                 _ => {}
             }

@@ -380,6 +380,8 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Rebuild" => (isx_protocol::schema::rebuild::TASKS_MAX + 2) * (ENTITY + POSITION_BYTES_MAX + FEW),
         "Routes" => isx_protocol::routes::POSITIONS_MAX * (SHARD + FEW) + MAP_BASE_BYTES_MAX,
         "Ids" | "Asked" | "Settings" | "SchemaRevision" => FEW,
+        // One sentence that names an entity or a handler.
+        "Skipped" => 2 * ENTITY + 10 * FEW,
         "Split" => 2 * SHARD,
         "Shard" => SHARD,
         "Token" => TOKEN_BYTES_MAX,

@@ -174,7 +174,11 @@ fn replace_in_body(body: &mut Body) {
         returned.take_if(|body| {
             matches!(
                 **body,
-                BodyOf::Settlement(_) | BodyOf::Reply { .. } | BodyOf::Timer { .. }
+                BodyOf::Settlement(_)
+                    | BodyOf::Reply { .. }
+                    | BodyOf::Timer { .. }
+                    | BodyOf::Ask { .. }
+                    | BodyOf::Answer { .. }
             )
         });
         replace_code(code);
