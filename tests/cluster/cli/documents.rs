@@ -38,7 +38,7 @@ fn single(line: &str) -> Option<(String, Vec<String>)> {
 }
 
 /// With `-o plain` these print users' JSON, a line each.
-const OF_ENTITIES: [&str; 3] = ["entity get", "entity watch", "entity reply"];
+const OF_ENTITIES: [&str; 4] = ["entity get", "entity watch", "entity reply", "workflow result"];
 
 /// How a command may end whose dry run went well: the time was up, it is partly done, or consent is missing. A dry run asks for
 /// no consent and waits for nothing.
@@ -226,6 +226,7 @@ fn every_command_prints_documents_of_its_schema() {
         "upgrade",
         "backups",
         "handlers",
+        "workflows",
     ];
     let scripts = scripts.map(|name| format!("{name}.txt"));
     let printed: Vec<Printed> = scripts

@@ -95,6 +95,11 @@ fn handlers_and_timers() {
 }
 
 #[test]
+fn workflows() {
+    check("workflows.txt");
+}
+
+#[test]
 fn hashed_keys() {
     check("hashed.txt");
 }

@@ -92,6 +92,7 @@ fn print_json(env: &Environment, schema: &str, run: &Run, members: &str) -> Ende
     let whole = String::from_utf8_lossy(&whole);
     match env.format() {
         Format::Jsonl => env.print_document(&format!("{whole}\n")),
+        Format::Plain => env.print_json(&serde_json::from_str(&whole).map_err(|_| unexpected())?),
         _ => env.print_document(&json::indent(&whole)),
     }
 }
@@ -126,7 +127,7 @@ pub(super) async fn result(env: &Environment, client: &Client, run: &Run) -> End
         "pending" | "running" => exit::TIME_LIMIT,
         _ => exit::REFUSED,
     };
-    if env.wants_document() {
+    if env.format().is_json() {
         let members = format!(r#""run":{}"#, String::from_utf8_lossy(&document));
         return print_json(env, "isx.workflow.result/1", run, &members).map(|_| code);
     }
