@@ -68,6 +68,7 @@ impl ShardGroup {
             let now = self.clock.now;
             self.cluster.peers.copies.write_took(now.since(proposed), &waiters, now);
         }
+        self.messages.clock_moved(shard, entry.payload.elapsed_ms);
         self.answer_entry(replica, &entry, answers, waiters, effects);
         replica.set_applied(entry.index, entry.term);
         Ok(())

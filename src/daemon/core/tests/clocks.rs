@@ -247,3 +247,19 @@ fn what_was_done_long_ago_is_not_denied() {
         }
     }
 }
+
+#[test]
+fn a_timer_is_on_time_after_a_write_that_books_a_long_pause() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(200);
+    cluster.put_for(1 << 8, "c", Span::secs(6_000));
+    cluster.run(20);
+    let due = cluster.now + Span::secs(6_000);
+    cluster.now = cluster.now + Span::secs(5_995);
+    assert!(matches!(
+        cluster.put_for(2 << 8, "d", Span::secs(9_000)),
+        Response::Written(_)
+    ));
+    cluster.run_until(due + Span::secs(2));
+    assert_eq!(cluster.list(1), ["d"]);
+}

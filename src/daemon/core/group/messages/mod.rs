@@ -233,6 +233,13 @@ impl Messages {
         }
     }
 
+    /// An entry has moved the shard's clock this far. An alarm that was set while it was under way is that much too late.
+    pub(crate) fn clock_moved(&mut self, shard: ShardId, elapsed_ms: u64) {
+        if elapsed_ms >= CLOCK_JUMP_MS && self.senders.get(&shard).is_some_and(|sender| !sender.timers.is_empty()) {
+            self.active.insert(shard);
+        }
+    }
+
     /// A replica's role may have changed.
     pub(crate) fn watch_leadership(&mut self, replica: &Replica, close_after: Span) {
         let (shard, term) = (replica.shard.id, replica.term());
@@ -531,3 +538,5 @@ const WAIT_PAIRS_MAX: usize = 2_000;
 const RATE_STALE_MS: u64 = 10_000;
 /// Sessions end at their receivers this often, all at once: an entity ticket is good for as long as none of them does.
 const FINISH_EVERY: Span = Span::millis(250);
+/// A smaller move of a shard's clock does not make its leader look at the timers. Unit: ms.
+const CLOCK_JUMP_MS: u64 = 100;
