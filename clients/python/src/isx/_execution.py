@@ -74,6 +74,8 @@ class Execution:
         self.output: list[bytes] = []
         """Entries that the cluster does not have yet."""
         self.ending: Object | None = None
+        self.cancellation: str | None = None
+        """The reason of a cancellation since the last `continue_as_new`."""
         self.is_closed = False
         self._is_live = False
         self._events: deque[Object] = deque()
@@ -259,6 +261,7 @@ class Execution:
             case "cancel" if self.ending and self.ending["then"] == "restart":
                 self.ending = {"then": "cancelled", "error": entry["reason"]}
             case "cancel" if self.root:
+                self.cancellation = entry["reason"]
                 self.root.cancel(entry["reason"])
             case "reply" if pending := self.pending.get(entry["id"]):
                 self.resolve(pending, entry)

@@ -331,7 +331,11 @@ class Flow:
 
     def continue_as_new(self, input: object = None) -> NoReturn:
         """Start the function again with this input and an empty journal. Signals that were not taken are kept."""
-        self._branch().raise_if_cancelled()
+        branch = self._branch()
+        if branch.is_compensation:
+            raise TypeError("a compensation cannot call flow.continue_as_new")
+        branch.raise_if_cancelled()
+        self._execution.cancellation = None
         raise Restart(self._execution.round_trip(input))
 
     def _branch(self) -> Branch:
@@ -395,7 +399,8 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
         result = await Operation(flow, "", lambda root: _as_main(root, workflow.function(flow, *arguments)))
         ending = {"then": "complete", "result": execution.round_trip(result)}
     except Restart as restart:
-        ending = ending_of(restart)
+        # The cancellation has arrived while the restart waited for other branches.
+        ending = ending_of(restart if execution.cancellation is None else Cancelled(execution.cancellation))
     except Refuse as error:
         ending = ending_of(error)
         while flow._compensations:

@@ -141,6 +141,22 @@ async def counter(flow: isx.Flow, total: int):
     flow.continue_as_new(total + amount)
 
 
+def outlast_a_cancellation():
+    started.set()
+    until(lambda: "restarting" in broken)
+
+
+@app.workflow
+async def restarting(flow: isx.Flow, place: str):
+    async def again():
+        flow.continue_as_new(place)
+
+    if place == "branch":
+        await flow.gather(flow.shield(flow.step(outlast_a_cancellation)), again())
+    flow.compensate(again())
+    raise isx.Refuse("no")
+
+
 def square(number: int) -> int:
     return number * number
 
@@ -306,6 +322,17 @@ def test_a_restart_keeps_signals_and_changes_keys(test):
         run.signal("add", amount)
     assert run.result() == 210
     assert len({key for what, key in calls if what == "n add"}) == 20 and run.status().entries <= 3
+
+
+def test_a_restart_loses_no_cancellation_and_ends_no_compensation(test):
+    started.clear()
+    run = test.client.start(restarting, "b", "branch")
+    assert started.wait(20) and run.cancel("stop")
+    broken.add("restarting")
+    with pytest.raises(isx.RunCancelled, match="stop"):
+        run.result()
+    with pytest.raises(isx.RunPending, match="a compensation cannot call"):
+        test.client.start(restarting, "c", "compensation").result()
 
 
 def test_a_long_journal_is_replayed_and_removed(test):
