@@ -300,9 +300,9 @@ class Execution:
     def _match(self, entry: Object) -> None:
         if not self._unmatched:
             raise self._mismatch(entry, self.pending.get(entry["id"]))
-        pending, _ = self._unmatched.popleft()
+        pending, members = self._unmatched.popleft()
         recorded = (entry["id"], entry["kind"], entry.get("name", ""), entry.get("to"))
-        if recorded != (pending.id, pending.kind, pending.name, pending.to):
+        if recorded != (pending.id, members.get("kind", pending.kind), pending.name, pending.to):
             raise self._mismatch(entry, pending)
         self._arm(pending, entry.get("until"))
 
@@ -330,6 +330,6 @@ def ending_of(error: BaseException) -> Object:
 
 
 def _label(entry: Object) -> str:
-    kind = {"wait": "signal", "retry": "step", "time": "the end of a wait"}.get(entry["kind"], entry["kind"])
-    label = " ".join(filter(None, [kind, entry.get("to"), entry.get("name")]))
+    words = {"wait": "signal", "begin": "step", "retry": "step", "time": "the end of a wait"}
+    label = " ".join(filter(None, [words.get(entry["kind"], entry["kind"]), entry.get("to"), entry.get("name")]))
     return f"{label} (operation {entry['id']})" if "id" in entry else label

@@ -168,6 +168,7 @@ class Flow:
             step = Step(
                 branch.next_id(), "step", label, branch, key=key, function=function, arguments=arguments, retry=retry
             )
+            self._execution.record(step, {"kind": "begin"})
             self._execution.runnable[step.id] = step
 
             def interrupt() -> None:

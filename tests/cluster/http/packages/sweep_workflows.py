@@ -13,6 +13,7 @@ import pytest
 from waiting import until
 
 ITEMS = 100_000
+ENTRIES = 2 * ITEMS
 # To keep 60 bytes for each further item would take more.
 GROWTH_MIB = 5
 PROGRAM = [sys.executable, "-c", "import fan_out; fan_out.app.main()"]
@@ -51,11 +52,11 @@ def memory_mib(process, name):
 def test_a_fan_out_has_bounded_memory(client, start_worker, key):
     worker, began = start_worker(), time.monotonic()
     run = client.start("word-count", key, ITEMS)
-    until(lambda: run.status().entries > ITEMS // 10)
+    until(lambda: run.status().entries > ENTRIES // 10)
     early, early_entries = memory_mib(worker, "VmRSS"), run.status().entries
-    assert early_entries < ITEMS // 5
+    assert early_entries < ENTRIES // 5
     if key == "killed":
-        until(lambda: run.status().entries > ITEMS // 2)
+        until(lambda: run.status().entries > ENTRIES // 2)
         worker.kill()
         worker.wait()
         assert run.status().state == "running"

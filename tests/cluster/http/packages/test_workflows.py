@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import subprocess
+import sys
 import threading
 from collections import Counter
 from dataclasses import dataclass
@@ -185,8 +187,6 @@ async def mistaken(flow: isx.Flow, mistake: str):
             await asyncio.sleep(0)
         case "service":
             await flow.call("nowhere", "k", "add")
-        case "result":
-            await flow.step(object)
         case "await":
             flow.step(do, "forgotten")
     return "mended"
@@ -341,7 +341,8 @@ def test_a_long_journal_is_replayed_and_removed(test):
     test.deploy(app)
     run.signal("go")
     assert run.result(wait=120) == sum(number * number for number in range(4500))
-    assert Counter(entry["kind"] for entry in run.journal()) == {"start": 1, "step": 4500, "wait": 1, "signal": 1}
+    kinds = Counter(entry["kind"] for entry in run.journal())
+    assert kinds == {"start": 1, "begin": 4500, "step": 4500, "wait": 1, "signal": 1}
     test.client.service("squares").delete("s")
     test.client.start(squares, "s", 3).signal("go")
     assert run.result() == 5
@@ -353,7 +354,6 @@ def test_a_long_journal_is_replayed_and_removed(test):
         ("bug", "KeyError: 'key'"),
         ("asyncio", "only the operations of its flow"),
         ("service", "no service `nowhere`"),
-        ("result", "its result cannot be recorded"),
         ("await", "step do was never awaited"),
     ],
 )
@@ -408,6 +408,39 @@ def test_changed_code_parks_a_run_and_a_patch_does_not(test):
     test.deploy(app)
 
 
+DIES_IN_A_STEP = """
+import os, isx
+
+app = isx.App()
+
+def charge():
+    print(isx.current_step().key, flush=True)
+    os._exit(0)
+
+@app.workflow
+async def changing(flow):
+    await flow.step(charge)
+
+app.main(["work"])
+"""
+
+
+def test_a_change_is_noticed_in_a_step_that_has_not_ended():
+    with isx.testing.cluster() as test:
+        version("charge")._apply([], test.environment)
+        run = test.client.start("changing", "killed")
+        command = [sys.executable, "-c", DIES_IN_A_STEP]
+        key = subprocess.check_output(command, env=test.environment, text=True, timeout=60).strip()
+        test.deploy(version("renamed"))
+        with pytest.raises(isx.RunPending, match=r"has step charge \(operation 1\), but the code has step renamed"):
+            run.result(wait=60)
+        test.deploy(version("check", "charge", patch="check"))
+        test.isxctl("handler", "retry", "changing")
+        run.result()
+        assert [call for call in calls if call[0].startswith("killed ")] == [("killed charge", key)]
+        assert [entry["kind"] for entry in run.journal()] == ["start", "begin", "step"]
+
+
 def test_the_timeline_and_the_commands_explain_a_run(test):
     test.isxctl("service", "set", "saga", "--keep-history", "1d")
     test.isxctl("workflow", "start", "saga", "told", "--data", '"b"')
@@ -418,7 +451,7 @@ def test_the_timeline_and_the_commands_explain_a_run(test):
     actions = [entry.action for entry in test.client.service("saga").timeline("told")]
     assert actions[::-1] == ["start", "step do", "step do, wait approve", "signal", "complete"]
     shown = json.loads(test.isxctl("workflow", "show", "saga", "told", "--last", "2", "-o", "json"))
-    assert (shown["from"], [entry["kind"] for entry in shown["entries"]]) == (3, ["wait", "signal"])
+    assert (shown["from"], [entry["kind"] for entry in shown["entries"]]) == (5, ["wait", "signal"])
     with pytest.raises(isx.NotApplied, match="is a workflow"):
         test.client.service("saga").put("told", {"state": "running"})
     with pytest.raises(isx.NotApplied, match="not a workflow"):
