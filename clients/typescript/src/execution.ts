@@ -8,7 +8,7 @@ import type { Reservation } from "./results.js";
 
 const EVENTS = new Set(["start", "signal", "cancel", "reply", "reservation"]);
 const VALUE_BYTES_MAX = 256 << 10;
-const KIND_LABELS: Record<string, string> = { wait: "signal", retry: "step", time: "the end of a wait" };
+const KIND_LABELS: Record<string, string> = { wait: "signal", begin: "step", retry: "step", time: "the end of a wait" };
 
 export interface Entry {
   kind: string;
@@ -199,8 +199,7 @@ export class Execution {
   /** Journals the beginning of an operation. A replay takes its deadline from the journal. */
   record(operation: Operation, members: JsonObject): void {
     if (!this.#isLive) return void this.#unmatched.push([operation, members]);
-    const { kind, id, name, to } = operation;
-    this.#write({ kind, id, name, to, ...members });
+    this.#write({ ...identityOf(operation), ...members });
     this.#arm(operation, members.until as number | undefined);
   }
 
@@ -329,8 +328,8 @@ export class Execution {
   #match(entry: Entry): void {
     const [operation] = this.#unmatched.shift() ?? [];
     if (!operation) throw this.#mismatch(entry, this.#pending.get(entry.id ?? ""));
-    const members = ["id", "kind", "name", "to"] as const;
-    if (members.some((member) => entry[member] !== operation[member])) throw this.#mismatch(entry, operation);
+    const [members, begun] = [["id", "kind", "name", "to"] as const, identityOf(operation)];
+    if (members.some((member) => entry[member] !== begun[member])) throw this.#mismatch(entry, operation);
     this.#arm(operation, entry.until);
   }
 
@@ -368,6 +367,11 @@ export function roundTrip(value: unknown): unknown {
 
 function isStep(operation: Operation): operation is Step {
   return operation.kind === "step";
+}
+
+/** The members of the entry that begins an operation. An entry of the kind `step` ends a step. */
+function identityOf({ kind, id, name, to }: Operation): Operation {
+  return { kind: kind === "step" ? "begin" : kind, id, name, to };
 }
 
 function nameOf({ kind, to, name }: Entry | Operation): string {

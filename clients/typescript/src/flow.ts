@@ -76,7 +76,7 @@ export class Flow {
       const key = createHash("sha256").update(`${this.id}/${branch.path}/${name}/${count}`).digest("hex").slice(0, 32);
       retry.park ||= branch.isCompensation;
       const step: Step = { id: branch.nextId(), kind: "step", name, key, run: () => run(...parts), retry, failures: 0 };
-      const outcome = await this.#wait(branch, step, undefined, () => {
+      const outcome = await this.#wait(branch, step, {}, () => {
         step.isCancelled = true;
         if (!this.#execution.runnable.has(step.id)) this.#execution.resolve(step, { cancelled: true });
       });
@@ -281,15 +281,15 @@ export class Flow {
     return promise;
   }
 
-  /** Returns the entry that ends the operation. With `members`, its beginning is an entry too. */
+  /** Records the operation's beginning with `members`, and returns the entry that ends it. */
   async #wait(
     branch: Branch,
     operation: Operation,
-    members: JsonObject | undefined,
+    members: JsonObject,
     interrupt?: (reason: string) => void,
   ): Promise<Partial<Entry> | undefined> {
     this.#execution.open(operation);
-    if (members) this.#execution.record(operation, members);
+    this.#execution.record(operation, members);
     await new Promise<void>((resolve) => (operation.wait = new Wait(branch, resolve, interrupt)));
     if (!operation.outcome?.cancelled) return operation.outcome;
     branch.throwIfCancelled();

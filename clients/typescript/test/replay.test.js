@@ -106,3 +106,30 @@ test("a compensation cannot restart the run", async () => {
   execution.addEvent({ kind: "start", at: 1, run: "r", input: null });
   await assert.rejects(execution.proceed(1), /a compensation cannot call flow.continueAsNew/);
 });
+
+test("a step in flight keeps its key under a patch, and a new name is a mismatch", async () => {
+  const charge = () => {};
+  const check = () => {};
+  const start = { kind: "start", at: 1, run: "r", input: null };
+  const original = execute((flow) => flow.step(charge), "key");
+  original.addEvent(start);
+  await original.proceed(1);
+  const written = original.output.map((text) => JSON.parse(text));
+  assert.deepEqual(written, [{ kind: "begin", id: "1", name: "charge", at: 1, seen: 1 }]);
+  async function replayed(program) {
+    const execution = execute(program, "key");
+    for (const entry of [start, ...written]) await execution.replay(entry);
+    await execution.proceed(2);
+    return execution;
+  }
+
+  const patched = await replayed(async (flow) => {
+    if (flow.patched("check")) await flow.step(check);
+    await flow.step(charge);
+  });
+  assert.deepEqual([patched.runnable.get("1").key, patched.output], [original.runnable.get("1").key, []]);
+  await assert.rejects(
+    replayed((flow) => flow.step({ name: "pay" }, charge)),
+    /the journal has step charge \(operation 1\), but the code has step pay/,
+  );
+});

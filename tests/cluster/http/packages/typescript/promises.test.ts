@@ -185,7 +185,7 @@ test("results are what JSON makes of them, and branches number their own operati
     pair: ["x", 1],
     numbered: [10, 21],
   });
-  const ids = (await listOf(run.journal())).flatMap(({ id }) => id ?? []);
+  const ids = (await listOf(run.journal())).flatMap(({ kind, id }) => (kind === "step" ? [] : (id ?? [])));
   assert.deepEqual(ids.sort(), ["1", "2", "3.0.1", "4.0.1", "4.1.1", "5", "6.0.1"]);
 });
 
