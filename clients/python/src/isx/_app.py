@@ -23,6 +23,7 @@ from ._errors import ConfigurationError, IsxError
 from ._flow import Flow, Workflow
 from ._json import Object
 from ._models import hints_of
+from ._outcomes import Duration, milliseconds
 from ._results import D, R
 from ._schemas import to_toml, type_of
 from ._sync import Client
@@ -61,7 +62,7 @@ class App:
     def workflow(self, function: Callable[[Flow], Coroutine[Any, Any, R]], /) -> Workflow[None, R]: ...
     @overload
     def workflow(
-        self, /, *, name: str | None = None, keep: timedelta | str | None = None, signals: Sequence[str] | None = None
+        self, /, *, name: str | None = None, keep: Duration | str | None = None, signals: Sequence[str] | None = None
     ) -> _WorkflowDecorator: ...
     def workflow(
         self,
@@ -69,10 +70,12 @@ class App:
         /,
         *,
         name: str | None = None,
-        keep: timedelta | str | None = None,
+        keep: Duration | str | None = None,
         signals: Sequence[str] | None = None,
     ) -> Any:
         """A decorator that makes `async def function(flow, input)` a workflow. Its runs are a service of that name."""
+        if not isinstance(keep, str | None):
+            keep = timedelta(milliseconds=milliseconds(keep, "keep"))
 
         def declare(function: Callable[..., Any]) -> Workflow[Any, Any]:
             parameters = list(inspect.signature(function).parameters) if callable(function) else []
@@ -80,7 +83,8 @@ class App:
                 raise TypeError("a workflow is an async function of a flow and at most one input")
             service, hints = self._new_name(name or function.__name__.replace("_", "-")), hints_of(function, True)
             kind = hints.get(parameters[1], Any) if parameters[1:] else Any
-            workflow = Workflow[Any, Any](service, function, kind, hints.get("return", Any), len(parameters) == 2)
+            result, names = hints.get("return", Any), None if signals is None else tuple(signals)
+            workflow = Workflow[Any, Any](service, function, kind, result, len(parameters) == 2, names)
             declared = type_of(kind, f"the input of {service}")
             settings = {"keep": keep, "signals": signals, "input": declared if declared["type"] != "json" else None}
             self._workflows[service] = (workflow, {key: value for key, value in settings.items() if value is not None})

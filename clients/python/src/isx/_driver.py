@@ -128,13 +128,13 @@ class _Driver:
             else:
                 reason = f"{type(error).__name__}: {error}"
                 log.error("%s is parked, because its function raised an error", self._task.entity, exc_info=error)
-            await self._write({"then": "park", "error": reason})
+            await self._write({"then": "park", "error": reason, "waiting": ""})
             return True
 
     def _new_execution(self) -> Execution:
-        workflow, key = self._workflow, self._key
+        workflow, key, entity = self._workflow, self._key, self._task.entity
         decimals = self._runs.transport.settings.decimals
-        return Execution(lambda execution, value: run_workflow(workflow, execution, key, value), decimals)
+        return Execution(lambda execution, value: run_workflow(workflow, execution, key, value), entity, decimals)
 
     def _now(self) -> int:
         """The cluster's clock. It differs from this machine's in a test that skips time."""

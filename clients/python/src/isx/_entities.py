@@ -15,7 +15,7 @@ from msgspec import structs
 from ._commit import HandlerCall
 from ._handling import HandlerEntity, HandlerMessage, LeasedMessage, Refuse
 from ._json import Object, dumps, loads
-from ._models import from_json, hints_of
+from ._models import from_json, hints_of, refuse_secrets, typed
 from ._results import D, R
 from ._schemas import fields_of_type, is_object, merged
 
@@ -97,7 +97,7 @@ class EntityType(Generic[D]):
                     fields = fields_of_type(kind, f"{self.name}.{action}", with_defaults=False)
                     table = table if fields is None else merged({key: fields}, table)
             self._handlers[action] = dict(sorted(table.items(), key=lambda item: item[0] in ("params", "reply")))
-            self._functions[action] = self._adapt(function, data)
+            self._functions[action] = self._adapt(function, data, reply)
             return TypedHandler(self.name, action, function, reply)
 
         return declare if function is None else declare(function)
@@ -105,21 +105,29 @@ class EntityType(Generic[D]):
     def _schema(self) -> Object:
         return merged({"service": self.name, "fields": self._fields, "handler": self._handlers}, self._extra)
 
-    def _adapt(self, function: Callable[..., Any], kind: Any) -> Callable[[HandlerEntity[Any], Any], Any]:
-        def typed(message: LeasedMessage) -> LeasedMessage:
+    def _adapt(
+        self, function: Callable[..., Any], kind: Any, reply_type: Any
+    ) -> Callable[[HandlerEntity[Any], Any], Any]:
+        def parsed(message: LeasedMessage) -> LeasedMessage:
             try:
                 structs.force_setattr(message, "data", None if kind is NoneType else from_json(message.data, kind))
             except ValueError as error:
                 raise Refuse(f"the data is invalid: {error}") from None
             return message
 
+        def checked(reply: object) -> object:
+            refuse_secrets(reply)
+            if reply_type is not Any:
+                typed(_copy(reply), reply_type, "the reply")
+            return reply
+
         def run(raw: HandlerEntity[Any], message: LeasedMessage) -> Any:
             entity = _TypedEntity(raw, self.model)
-            return entity._finish(function(entity, typed(message)))
+            return entity._finish(checked(function(entity, parsed(message))))
 
         async def run_async(raw: HandlerEntity[Any], message: LeasedMessage) -> Any:
             entity = _TypedEntity(raw, self.model)
-            return entity._finish(await function(entity, typed(message)))
+            return entity._finish(checked(await function(entity, parsed(message))))
 
         return run_async if inspect.iscoroutinefunction(function) else run
 

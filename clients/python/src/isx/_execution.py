@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -15,11 +16,15 @@ from typing import Any
 
 from ._branches import Branch, Restart, Scheduler
 from ._json import Object, dumps, loads
-from ._models import to_json
+from ._models import from_json, to_json, typed
 from ._outcomes import Cancelled, Retry
 
 EVENTS = frozenset({"start", "signal", "cancel", "reply", "reservation"})
 VALUE_BYTES_MAX = 256 << 10
+# The cluster takes 64 levels, which include the objects that it puts around a value.
+VALUE_DEPTH_MAX = 60
+
+log = logging.getLogger("isx.worker")
 
 
 class Mismatch(Exception):
@@ -39,6 +44,9 @@ class Pending:
     outcome: Object = field(default_factory=dict)
     """The entry that has ended it. It is empty after a timeout or a cancellation."""
     refunded_before: int = 0
+    result_type: Any = Any
+    misfit: str = ""
+    """Why it has ignored a signal."""
 
     def __str__(self) -> str:
         return " ".join(filter(None, ["signal" if self.kind == "wait" else self.kind, self.to, self.name]))
@@ -56,9 +64,9 @@ class Step(Pending):
 
 
 class Execution:
-    def __init__(self, main: Callable[[Execution, Any], Awaitable[Object]], decimals: bool) -> None:
+    def __init__(self, main: Callable[[Execution, Any], Awaitable[Object]], entity: str, decimals: bool) -> None:
         """`main` takes the input, and returns the members of the last turn."""
-        self._main, self._decimals = main, decimals
+        self._main, self._entity, self._decimals = main, entity, decimals
         self.scheduler = Scheduler()
         self.root: Branch | None = None
         self.run = ""
@@ -143,9 +151,9 @@ class Execution:
         entry: Object = {"kind": "step", "id": step.id, "name": step.name}
         if error is None:
             try:
-                entry["value"] = self.round_trip(value)
-            except (TypeError, ValueError, RecursionError) as cause:
-                return f"{step}: its result cannot be recorded: {cause}"
+                entry["value"] = self.round_trip(value, "its result", step.result_type)
+            except ValueError as cause:
+                return f"{step}: {cause}"
         elif step.is_cancelled:
             entry["cancelled"] = True
         else:
@@ -159,11 +167,26 @@ class Execution:
         self._write_and_deliver(entry, now)
         return None
 
-    def round_trip(self, value: object) -> Any:
-        """The value as a replay will see it."""
-        if len(text := to_json(value).encode()) > VALUE_BYTES_MAX:
-            raise ValueError(f"it has {len(text)} bytes; the limit is {VALUE_BYTES_MAX}")
-        return loads(text, self._decimals)
+    def round_trip(self, value: object, what: str, kind: Any = Any) -> Any:
+        """The value as a replay will see it. Raises `ValueError` if it cannot be recorded, or does not fit the type."""
+        try:
+            if len(text := to_json(value).encode()) > VALUE_BYTES_MAX:
+                raise ValueError(f"it has {len(text)} bytes; the limit is {VALUE_BYTES_MAX}")
+            check_depth(copy := loads(text, self._decimals))
+        except (TypeError, ValueError, RecursionError) as error:
+            raise ValueError(f"{what} cannot be recorded: {error}") from None
+        typed(copy, kind, what)
+        return copy
+
+    def offer(self, pending: Pending, value: object) -> Object | None:
+        """The outcome of a wait that gets this signal. It is None if the value does not fit, and the wait goes on."""
+        try:
+            return {"value": from_json(value, pending.result_type)}
+        except ValueError as error:
+            pending.misfit = " ".join(str(error).split())[:200]
+            if self._is_live:
+                log.warning("%s has ignored a %s that does not fit: %s", self._entity, pending, pending.misfit)
+            return None
 
     @property
     def deadline(self) -> int | None:
@@ -180,6 +203,8 @@ class Execution:
                 text += f" until {datetime.fromtimestamp(pending.until // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
             if isinstance(pending, Step) and pending.failures:
                 text += f" (attempt {pending.failures} failed: {pending.error[:200]})"
+            if pending.misfit:
+                text += f" (ignored one that does not fit: {pending.misfit})"
             texts.append(text)
         return ", ".join(texts) + (f", and {len(self.pending) - 3} more" if len(self.pending) > 3 else "")
 
@@ -255,7 +280,8 @@ class Execution:
                 self.run = entry["run"]
                 self.root = self.scheduler.spawn("", self._run_main(entry["input"]), None)
             case "signal" if listeners := self.listeners.get(entry["name"]):
-                self.resolve(next(iter(listeners)), entry)
+                if outcome := self.offer(oldest := next(iter(listeners)), entry["value"]):
+                    self.resolve(oldest, outcome)
             case "signal":
                 self.signals.setdefault(entry["name"], deque()).append(entry["value"])
             case "cancel" if self.ending and self.ending["then"] == "restart":
@@ -327,6 +353,14 @@ def ending_of(error: BaseException) -> Object:
     if isinstance(error, Restart):
         return {"then": "restart", "input": error.args[0]}
     return {"then": "cancelled" if isinstance(error, Cancelled) else "fail", "error": str(error)}
+
+
+def check_depth(value: object, left: int = VALUE_DEPTH_MAX) -> None:
+    if isinstance(value, dict | list):
+        if not left:
+            raise ValueError(f"a value is nested more than {VALUE_DEPTH_MAX} levels deep")
+        for item in value.values() if isinstance(value, dict) else value:
+            check_depth(item, left - 1)
 
 
 def _label(entry: Object) -> str:

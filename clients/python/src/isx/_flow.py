@@ -16,10 +16,10 @@ from msgspec import convert
 
 from ._branches import Branch, Group, Restart, Waiting, discard
 from ._commit import HandlerCall, Message
-from ._execution import Execution, Pending, Step, ending_of
+from ._execution import Execution, Pending, Step, check_depth, ending_of
 from ._handling import Refuse
 from ._json import Object, dumps, loads
-from ._models import from_json, hints_of
+from ._models import from_json, hints_of, refuse_secrets, typed
 from ._outcomes import STEP, CallFailed, Cancelled, Duration, Retry, StepFailed, TimedOut, milliseconds
 from ._results import R, Reservation
 
@@ -41,6 +41,7 @@ class Workflow(Generic[Input, R]):
     input_type: Any = Any
     result_type: Any = Any
     takes_input: bool = True
+    signals: tuple[str, ...] | None = None
 
 
 class Operation(Generic[T]):
@@ -116,8 +117,8 @@ class Map(Generic[T]):
 class Flow:
     """The first argument of a workflow. A replay runs the function again, so it must await only these operations."""
 
-    def __init__(self, execution: Execution, key: str) -> None:
-        self._execution = execution
+    def __init__(self, execution: Execution, key: str, signals: tuple[str, ...] | None) -> None:
+        self._execution, self._signals = execution, signals
         self.key = key
         self.id = execution.run
         """Tells this run from others of the same key."""
@@ -168,6 +169,7 @@ class Flow:
             step = Step(
                 branch.next_id(), "step", label, branch, key=key, function=function, arguments=arguments, retry=retry
             )
+            step.result_type = hints_of(function).get("return", Any)
             self._execution.record(step, {"kind": "begin"})
             self._execution.runnable[step.id] = step
 
@@ -182,7 +184,7 @@ class Flow:
                 raise Cancelled("the step was cancelled")
             if "error" in outcome:
                 raise StepFailed(label, outcome["error"])
-            return _typed(outcome.get("value"), hints_of(function).get("return", Any), f"the result of step {label}")
+            return typed(outcome.get("value"), step.result_type, f"the result of step {label}")
 
         return Operation(self, f"step {label}", run)
 
@@ -201,23 +203,25 @@ class Flow:
     @overload
     def signal(self, name: str, kind: type[T], *, timeout: Duration | datetime | None = None) -> Operation[T]: ...
     def signal(self, name: str, kind: Any = Any, *, timeout: Duration | datetime | None = None) -> Operation[Any]:
-        """Take the oldest signal of this name, and return its value. One that arrived earlier has been kept."""
+        """Take the oldest signal of this name, and return its value. One that does not fit the type is dropped."""
         _check_name(name, "a signal")
+        if self._signals is not None and name not in self._signals:
+            raise ValueError(f"the workflow has no signal {name}: it declares signals={list(self._signals)}")
 
         def run(branch: Branch) -> Waiting[Any]:
             execution = self._execution
             pending = self._begin(branch, "wait", name, {"until": None if timeout is None else self._deadline(timeout)})
-            if queue := execution.signals.get(name):
-                value = queue.popleft()
-            else:
-                execution.listeners.setdefault(name, {})[pending] = None
-                outcome = yield from self._wait(pending, lambda: execution.resolve(pending, {"cancelled": True}))
-                if outcome.get("cancelled"):
-                    branch.raise_if_cancelled()
-                if "value" not in outcome:
-                    raise TimedOut(f"the signal {name} did not arrive in time")
-                value = outcome["value"]
-            return _typed(value, kind, f"the signal {name}")
+            pending.result_type = kind
+            while queue := execution.signals.get(name):
+                if outcome := execution.offer(pending, queue.popleft()):
+                    return outcome["value"]
+            execution.listeners.setdefault(name, {})[pending] = None
+            outcome = yield from self._wait(pending, lambda: execution.resolve(pending, {"cancelled": True}))
+            if outcome.get("cancelled"):
+                branch.raise_if_cancelled()
+            if "value" not in outcome:
+                raise TimedOut(f"the signal {name} did not arrive in time")
+            return outcome["value"]
 
         return Operation(self, f"signal {name}", run)
 
@@ -234,7 +238,7 @@ class Flow:
         def run(branch: Branch) -> Waiting[Any]:
             pending = self._begin(branch, "call", message.action, self._data(message.data), str(message.to))
             reply = _answer(pending, (yield from self._wait(pending, None)))
-            return _typed(reply, getattr(message, "reply_type", Any), f"the reply of {message.to}")
+            return typed(reply, getattr(message, "reply_type", Any), f"the reply of {message.to}")
 
         return Operation(self, f"call {message.to} {message.action}", run)
 
@@ -271,7 +275,7 @@ class Flow:
 
             if "error" in (outcome := (yield from self._wait(pending, interrupt))):
                 branch.raise_if_cancelled()
-            return _typed(_answer(pending, outcome), kind, f"the result of {pending.to}")
+            return typed(_answer(pending, outcome), kind, f"the result of {pending.to}")
 
         return Operation(self, f"child {name}", run)
 
@@ -337,7 +341,7 @@ class Flow:
             raise TypeError("a compensation cannot call flow.continue_as_new")
         branch.raise_if_cancelled()
         self._execution.cancellation = None
-        raise Restart(self._execution.round_trip(input))
+        raise Restart(self._execution.round_trip(input, "the new input"))
 
     def _branch(self) -> Branch:
         if self._execution.is_closed:
@@ -365,7 +369,9 @@ class Flow:
 
     def _data(self, data: object) -> Object:
         """A copy, because the entry may be written after the function has changed the data."""
-        return {"data": loads(dumps(data or {}).encode(), decimals=True)}
+        refuse_secrets(data)
+        check_depth(copy := loads(dumps(data or {}).encode(), decimals=True))
+        return {"data": copy}
 
     def _decision(self, kind: str, held: Reservation, amount: int | None, wanted: str | None) -> Operation[Reservation]:
         members = {"reservation": held.reservation, "amount": None if amount is None else _amount(amount)}
@@ -390,7 +396,7 @@ class Flow:
 
 async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: str, value: object) -> Object:
     """Runs the function and its compensations, and returns the members of the last turn."""
-    flow = Flow(execution, key)
+    flow = Flow(execution, key, workflow.signals)
     try:
         try:
             arguments = [from_json(value, workflow.input_type)] if workflow.takes_input else []
@@ -398,7 +404,7 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
             raise ValueError(f"the input does not fit the function: {error}") from None
         # As a branch of its own, so that all that it has begun is over before the compensations.
         result = await Operation(flow, "", lambda root: _as_main(root, workflow.function(flow, *arguments)))
-        ending = {"then": "complete", "result": execution.round_trip(result)}
+        ending = {"then": "complete", "result": execution.round_trip(result, "the result", workflow.result_type)}
     except Restart as restart:
         # The cancellation has arrived while the restart waited for other branches.
         ending = ending_of(restart if execution.cancellation is None else Cancelled(execution.cancellation))
@@ -465,13 +471,6 @@ def _answer(pending: Pending, outcome: Object) -> Any:
     if "error" in outcome:
         raise CallFailed(str(pending.to), outcome["error"])
     return outcome["value"]
-
-
-def _typed(value: object, kind: Any, what: str) -> Any:
-    try:
-        return from_json(value, kind)
-    except ValueError as error:
-        raise ValueError(f"{what} does not fit its type: {error}") from None
 
 
 def _amount(amount: int) -> int:

@@ -17,6 +17,7 @@ _hints: weakref.WeakKeyDictionary[object, dict[str, Any]] = weakref.WeakKeyDicti
 
 def to_json(value: object) -> str:
     """Like `dumps`, but it keeps a model's fields that are None, so the value comes back as it was."""
+    refuse_secrets(value)
     return dumps(spelled(_plain(value)))
 
 
@@ -28,6 +29,30 @@ def from_json(value: object, kind: Any) -> Any:
         return msgspec.convert(value, kind, dec_hook=_to_model, str_keys=True)
     except (msgspec.ValidationError, TypeError, NotImplementedError) as error:
         raise ValueError(str(error)) from None
+
+
+def typed(value: object, kind: Any, what: str) -> Any:
+    try:
+        return from_json(value, kind)
+    except ValueError as error:
+        raise ValueError(f"{what} does not fit its type: {error}") from None
+
+
+def refuse_secrets(value: object) -> None:
+    """pydantic would write asterisks in their place."""
+    if hasattr(value, "get_secret_value"):
+        raise TypeError(f"JSON cannot hold a {type(value).__name__}")
+    if isinstance(value, str | int | float | type | None):
+        return
+    if dump := getattr(value, "model_dump", None):
+        value = [dump()]
+    elif dataclasses.is_dataclass(value):
+        value = [getattr(value, field.name) for field in dataclasses.fields(value)]
+    elif isinstance(value, Mapping):
+        value = list(value.values())
+    if isinstance(value, list | tuple | set | frozenset):
+        for item in value:
+            refuse_secrets(item)
 
 
 def hints_of(function: Callable[..., Any], is_strict: bool = False) -> dict[str, Any]:

@@ -38,6 +38,8 @@ class TestCluster:
         self.client, self.environment = client, environment
         """The variables with which `isxctl` and `Client()` in other processes reach this cluster."""
         self._workers: list[tuple[Worker, asyncio.Task[None], threading.Thread]] = []
+        self._serving: asyncio.Task[None] | None = None
+        """The worker of the last deployment."""
 
     def settle(self, *, timeout: float = 20) -> None:
         """Wait until no message is under way, no handler or step is running, and no timer is due."""
@@ -60,9 +62,8 @@ class TestCluster:
             raise ValueError("time cannot go back")
         deadline = time.monotonic() + timeout
         while True:
-            for _, serving, _ in self._workers:
-                if serving.done():
-                    serving.result()
+            if self._serving and self._serving.done():
+                self._serving.result()
             answer = self._skip(left)
             if answer["busy"] is None:
                 return
@@ -88,10 +89,10 @@ class TestCluster:
         return self.client._runner.run(self.client._runner.client._transport.call(request))
 
     def _start_worker(self, app: App) -> None:
-        worker = app.worker(self.client)
+        worker, self._serving = app.worker(self.client), None
         if worker._functions or worker._workflows:
             loop = asyncio.new_event_loop()
-            serving = loop.create_task(worker.serve())
+            serving = self._serving = loop.create_task(worker.serve())
             thread = threading.Thread(target=loop.run_until_complete, args=[asyncio.wait([serving])], daemon=True)
             self._workers.append((worker, serving, thread))
             thread.start()

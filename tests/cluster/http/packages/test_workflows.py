@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 import isx
+import pydantic
 import pytest
 from waiting import until
 
@@ -172,7 +173,44 @@ async def squares(flow: isx.Flow, count: int):
     return total
 
 
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+def nested(depth):
+    return json.loads("[" * depth + "]" * depth)
+
+
+BAD_VALUES = {"object": object(), "surrogate": "\ud800", "deep": nested(61), "secret": Login(password="p"), "type": 7}
+
+
+def produce(key: str) -> list:
+    calls.append((key, isx.current_step().key))
+    return BAD_VALUES[key.split()[1]] if key in broken else nested(60)
+
+
 @app.workflow
+async def valued(flow: isx.Flow, place: str) -> list:
+    value = await flow.step(produce, flow.key if place == "step" else "")
+    if flow.key in broken:
+        value = BAD_VALUES[flow.key.split()[1]]
+        if place == "data":
+            await flow.send("stock", "values", "restock", {"amount": value})
+    return value
+
+
+@stocks.handler(create=True, attempts=1)
+def misreply(stock: isx.HandlerEntity[Stock], message: isx.HandlerMessage[None]) -> int:
+    stock.state.units += 1
+    return BAD_VALUES[stock.key]
+
+
+@app.workflow(keep=86_400)
+async def payment(flow: isx.Flow):
+    return [await flow.signal("paid", int, timeout=3600), await flow.signal("paid", int)]
+
+
+@app.workflow(signals=["approve"])
 async def mistaken(flow: isx.Flow, mistake: str):
     flow.compensate(flow.step(do, f"{flow.key} undo"))
     await flow.step(do, f"{flow.key} first")
@@ -187,6 +225,8 @@ async def mistaken(flow: isx.Flow, mistake: str):
             await asyncio.sleep(0)
         case "service":
             await flow.call("nowhere", "k", "add")
+        case "signal":
+            await flow.signal("aprove")
         case "await":
             flow.step(do, "forgotten")
     return "mended"
@@ -354,6 +394,7 @@ def test_a_long_journal_is_replayed_and_removed(test):
         ("bug", "KeyError: 'key'"),
         ("asyncio", "only the operations of its flow"),
         ("service", "no service `nowhere`"),
+        ("signal", "has no signal aprove"),
         ("await", "step do was never awaited"),
     ],
 )
@@ -365,6 +406,61 @@ def test_a_mistake_parks_the_run_until_it_is_mended(test, mistake, error):
     broken.clear()
     test.isxctl("handler", "retry", "mistaken", "--key", mistake)
     assert (run.result(), done(f"{mistake} ")) == ("mended", ["first"])
+
+
+@pytest.mark.parametrize("place", ["step", "result", "data"])
+def test_a_bad_value_parks_the_run_and_is_not_recorded(test, place):
+    errors = {"object": "type object", "surrogate": "surrogates", "deep": "levels deep", "secret": "SecretStr"}
+    for kind, error in (errors | ({} if place == "data" else {"type": "does not fit its type"})).items():
+        broken.add(key := f"{place} {kind}")
+        run = test.client.start(valued, key, place)
+        with pytest.raises(isx.RunPending, match=f"is parked: .*{error}"):
+            run.result()
+        assert len(done(key)) == (place == "step")
+        broken.clear()
+        test.isxctl("handler", "retry", "valued", "--key", key)
+        assert run.result() == nested(60)
+
+
+@pytest.mark.parametrize("key, error", [("surrogate", "surrogates"), ("deep", "does not fit"), ("secret", "SecretStr")])
+def test_a_bad_reply_commits_nothing(test, key, error):
+    test.client.service("stock").put(key, {"units": 0})
+    with pytest.raises(isx.IsxError):
+        test.client.invoke(misreply(key), wait=1)
+    test.settle()
+    assert error in test.isxctl("why", f"stock/{key}")
+    assert test.client.read(stocks, key) == Stock(0)
+
+
+def test_a_signal_that_does_not_fit_is_ignored(test, caplog):
+    run = test.client.run(payment, "p")
+    run.signal("paid", "early")
+    test.client.start(payment, "p")
+    test.settle()
+    waiting = run.status().waiting
+    assert waiting.endswith("(ignored one that does not fit: Expected `int`, got `str`)")
+    assert "payment/p has ignored a signal paid" in caplog.text
+    run.signal("paid", [])
+    test.settle()
+    assert run.status().waiting == waiting.replace("`str`", "`array`")
+    run.signal("paid", 1)
+    test.settle()
+    assert run.status().waiting == "signal paid"
+    test.deploy(app)
+    run.signal("paid", 2)
+    assert run.result() == [1, 2]
+
+
+def test_a_deployment_forgets_the_error_of_the_last_worker(test, monkeypatch):
+    async def fail(worker):
+        raise ConnectionError
+
+    with monkeypatch.context() as patch, pytest.raises(ConnectionError):
+        patch.setattr(isx.Worker, "serve", fail)
+        test.deploy(app)
+        until(test.settle)
+    test.deploy(app)
+    test.settle()
 
 
 def version(*names, patch=None):
@@ -393,7 +489,7 @@ def test_changed_code_parks_a_run_and_a_patch_does_not(test):
     old.signal("wait1")
     with pytest.raises(isx.RunPending, match=r"has step b \(operation 2\), but the code has step new"):
         old.result()
-    assert "parked" in test.isxctl("why", "changing/old")
+    assert "parked" in test.isxctl("why", "changing/old") and not old.status().waiting
     assert "has step b (operation 2), but the code has signal wait1" in retry_with("a", "wait1").error
     assert "but the code has ended" in retry_with("a").error
     assert retry_with("a", "new", "b", "wait1", "wait2", patch="new").waiting == "signal wait2"
@@ -449,7 +545,7 @@ def test_the_timeline_and_the_commands_explain_a_run(test):
     test.isxctl("workflow", "signal", "saga", "told", "approve", "--data", "1.10")
     assert test.isxctl("workflow", "result", "saga", "told").strip() == "1.1"
     actions = [entry.action for entry in test.client.service("saga").timeline("told")]
-    assert actions[::-1] == ["start", "step do", "step do, wait approve", "signal", "complete"]
+    assert actions[::-1] == ["start", "begin do", "step do, begin do", "step do, wait approve", "signal", "complete"]
     shown = json.loads(test.isxctl("workflow", "show", "saga", "told", "--last", "2", "-o", "json"))
     assert (shown["from"], [entry["kind"] for entry in shown["entries"]]) == (5, ["wait", "signal"])
     with pytest.raises(isx.NotApplied, match="is a workflow"):
