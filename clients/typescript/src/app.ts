@@ -75,12 +75,14 @@ export class App {
       signals,
       input: type?.type === "json" || isOptional ? undefined : type,
     };
+    const parse = (json: unknown) =>
+      input ? validated(input, isOptional ? (json ?? undefined) : json, "the input does not fit the function") : json;
     const program: Program = async (flow, json) => {
-      const value = isOptional ? (json ?? undefined) : json;
-      return run(flow, input ? await validated(input, value, "the input does not fit the function") : value);
+      flow.signals = signals;
+      return run(flow, input ? await parse(json) : json);
     };
     this.#workflows.set(this.#newName(name), { program, table });
-    return { name };
+    return { name, parse };
   }
 
   /** The TOML of each service. */

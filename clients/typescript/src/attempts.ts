@@ -72,7 +72,7 @@ export class Attempt {
         (value) => ({ value }),
         (cause: unknown) => {
           const isFinal = cause instanceof Refuse;
-          return { error: shortened(isFinal ? cause.message : textOf(cause)), isFinal, cause };
+          return { error: shortened((isFinal ? cause.message : textOf(cause)) + causesOf(cause)), isFinal, cause };
         },
       );
   }
@@ -93,6 +93,12 @@ export class Attempt {
 /** JavaScript can throw any value. */
 export function textOf(thrown: unknown): string {
   return thrown instanceof Error || typeof thrown === "string" ? String(thrown) : inspect(thrown);
+}
+
+/** `fetch` says only "fetch failed", and has the reason in `cause`. The depth ends a cycle. */
+function causesOf(thrown: unknown, depth = 5): string {
+  if (!(thrown instanceof Error) || thrown.cause === undefined || depth === 0) return "";
+  return `; caused by ${textOf(thrown.cause)}${causesOf(thrown.cause, depth - 1)}`;
 }
 
 /** The round trip replaces lone surrogates, which the cluster would reject. */

@@ -32,6 +32,8 @@ export class Wait {
     readonly proceed: () => void,
     /** Hurries the wait after a cancellation. */
     public interrupt?: (reason: string) => void,
+    /** The name of the step that it waits for. */
+    readonly step?: string,
   ) {
     this.cancellation = branch.cancellation;
     branch.waits.add(this);
@@ -114,7 +116,7 @@ export class Branch {
       return;
     }
     if (this.#state === "running") {
-      if (!(this.#outcome.error instanceof Refuse)) this.promises.check(this.waits.size > 0);
+      if (!(this.#outcome.error instanceof Refuse)) this.promises.check(this.waits.size > 0, this.#unfinishedStep());
       this.#state = "stopping";
       this.cancel("its branch has ended");
     }
@@ -125,8 +127,15 @@ export class Branch {
     this.parent?.review();
   }
 
+  #unfinishedStep(): string | undefined {
+    const own = [...this.waits].find(({ step }) => step)?.step;
+    return own ?? [...this.children].map((child) => child.#unfinishedStep()).find(Boolean);
+  }
+
   #run(body: () => unknown): void {
-    new Promise((resolve) => resolve(body())).then(
+    // The promise's own `then` would count as a call by the workflow's code.
+    void Promise.prototype.then.call(
+      new Promise((resolve) => resolve(body())),
       (value) => this.return({ value }),
       (error: unknown) => (error instanceof Refuse ? this.return({ error }) : this.scheduler.fail(error)),
     );

@@ -2,6 +2,7 @@ import { Batch, getMany } from "./bulk.js";
 import type { Commit, HandlerCall } from "./commit.js";
 import type { EntityType } from "./entities.js";
 import type { IsxError, UnknownOutcome } from "./errors.js";
+import { copy } from "./handling.js";
 import { type JsonObject, shaped } from "./json.js";
 import type { CallOptions, ClientOptions, ReadOptions, RequestOptions, StartOptions } from "./options.js";
 import type { Cluster, Entity, RunState, RunStatus, Written } from "./results.js";
@@ -72,7 +73,9 @@ export class Client {
     input?: unknown,
     options: StartOptions = {},
   ): Promise<RunHandle> {
-    return this.run(workflow, key).start(input, options);
+    const run = this.run(workflow, key);
+    if (typeof workflow === "object") await workflow.parse?.(copy(input ?? null));
+    return run.start(input, options);
   }
 
   /** The handle of a run. It makes no request. */

@@ -127,7 +127,7 @@ class Driver {
       // A worker with newer code may be able to continue.
       if (isMismatch && this.#execution.hasUnknownPatch)
         return `${error}; the journal has a patch that this code lacks`;
-      await this.#write(this.#park(error, isMismatch ? undefined : cause));
+      await this.#write(this.#park(error, isMismatch ? undefined : cause), isMismatch ? "" : undefined);
       return true;
     }
   }
@@ -184,6 +184,7 @@ class Driver {
     const execution = this.#execution;
     for (let pause = POLL_MS.first; ;) {
       const ending = await this.#advance().catch((cause: unknown) => Promise.reject(new Bug("", { cause })));
+      this.#reportIgnored();
       if (ending || execution.output.length > 0) {
         const state = await this.#write(ending ?? { then: "continue" });
         if (state === "suspended") this.shared.keep(this.task.entity, execution, this.#cursor);
@@ -203,6 +204,15 @@ class Driver {
           if (!(error instanceof Unavailable)) throw error;
         });
       }
+    }
+  }
+
+  /** A replay skips the last signals again, because no entry follows them. The run's `waiting` shows that. */
+  #reportIgnored(): void {
+    const ignored = this.#execution.ignored.splice(0);
+    const known = ignored.findLastIndex(({ text }) => String(this.#waiting).includes(text));
+    for (const { name, text } of ignored.slice(known + 1)) {
+      this.shared.report(`signal ${name} of ${this.task.entity}: ${text}`);
     }
   }
 
@@ -258,9 +268,9 @@ class Driver {
   }
 
   /** Writes all new entries, in several turns if they are many. Returns the state of the last receipt. */
-  async #write(ending: Ending): Promise<Receipt["state"]> {
+  async #write(ending: Ending, description = this.#execution.describe()): Promise<Receipt["state"]> {
     const { output } = this.#execution;
-    const waiting = shortened((this.#waiting = this.#execution.describe()));
+    const waiting = shortened((this.#waiting = description));
     const last = { ...ending, error: ending.error && shortened(ending.error) };
     for (;;) {
       let bytes = 0;

@@ -13,7 +13,7 @@ const LONGEST_MS = 1e13;
 
 /** Rounds up. A bare number is rejected, because it could mean seconds or milliseconds. */
 export function milliseconds(duration: Duration, what: string): number {
-  let sum = isObject(duration) ? 0 : NaN;
+  let sum = isObject(duration) && Object.values(duration).some((count) => count !== undefined) ? 0 : NaN;
   for (const [unit, count = 0] of Object.entries(duration ?? {})) {
     sum += typeof count === "number" ? count * (UNITS.get(unit) ?? NaN) : NaN;
   }

@@ -3,7 +3,16 @@ import type { HandlerCall } from "./commit.js";
 import { changed, declaredPart } from "./documents.js";
 import { copy, type HandlerEntity, type HandlerFunction, isObject, Refuse } from "./handling.js";
 import { type Json, type JsonObject, stringify } from "./json.js";
-import { type FieldType, fieldsOf, merged, Misfit, type Schema, typeOf, validated } from "./schemas.js";
+import {
+  checkNoTransform,
+  type FieldType,
+  fieldsOf,
+  merged,
+  Misfit,
+  type Schema,
+  typeOf,
+  validated,
+} from "./schemas.js";
 
 /** Any other member is a setting of `[handler.NAME]`, spelt as in TOML. */
 export interface HandlerSettings<Input = JsonObject, Data = Input, Reply = unknown> extends JsonObject {
@@ -37,6 +46,7 @@ export class EntityType<D = JsonObject> {
     this.#schema = schema;
     this.#type = { type: "object", fields: fieldsOf(schema, name) };
     this.#settings = settings;
+    checkNoTransform(schema, name);
   }
 
   /** Converts a document that a client has read. */
@@ -73,7 +83,8 @@ export class EntityType<D = JsonObject> {
     });
     const call = (key: string, data?: unknown): HandlerCall<Json<Reply>> => {
       if (typeof key !== "string" || !key) throw new TypeError(`${place} takes an entity's key and the data`);
-      return { to: `${this.name}/${key}`, action: name, data: data as object };
+      const message = { to: `${this.name}/${key}`, action: name, data: data as object };
+      return Object.defineProperty(message, "then", { value: rejectAwait });
     };
     return Object.assign(call, { service: this.name, action: name, function: handle });
   }
@@ -88,7 +99,7 @@ export class EntityType<D = JsonObject> {
     return validated(this.#schema, declaredPart(document, this.#type), failure);
   }
 
-  /** A state that does not fit is an error only when it is read, because a new entity may lack required fields. */
+  /** A stored state that does not fit is an error only when it is read, because a new entity may lack required fields. */
   async #withState(entity: HandlerEntity, handle: (typed: HandlerEntity<D>) => unknown): Promise<unknown> {
     const stored = entity.state;
     const failure = entity.exists
@@ -108,10 +119,16 @@ export class EntityType<D = JsonObject> {
     if (state !== given || (given && stringify(given) !== stringify(before))) {
       const after = copy(state ?? null);
       value = entity.exists ? changed(stored, before ?? declaredPart(stored, this.#type), after) : after;
+      if (!entity.deleted)
+        await this.#parse(value, `the new state of ${this.name}/${entity.key} does not fit its type`);
     }
     Object.defineProperty(entity, "state", { value, writable: true });
     return reply;
   }
+}
+
+function rejectAwait(this: HandlerCall<unknown>): never {
+  throw new TypeError(`awaiting the message ${this.action} does not send it: pass it to flow.call or client.invoke`);
 }
 
 function refuse(error: unknown): never {

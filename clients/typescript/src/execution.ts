@@ -2,9 +2,10 @@
 //
 // docs/worker-protocol.md describes the entries. The function's state depends only on them and on their order.
 import { Branch, Scheduler, type Wait } from "./branches.js";
-import { type Integer, type JsonObject, parse, stringify, stringifyResult } from "./json.js";
+import { type Integer, type JsonObject, parse, stringify, stringifyRecord } from "./json.js";
 import type { StepOptions } from "./options.js";
 import type { Reservation } from "./results.js";
+import type { Parsed } from "./schemas.js";
 
 const EVENTS = new Set(["start", "signal", "cancel", "reply", "reservation"]);
 const VALUE_BYTES_MAX = 256 << 10;
@@ -44,6 +45,10 @@ export interface Operation {
   /** The entry that has ended it. It is absent after a timeout. */
   outcome?: Partial<Entry>;
   refundedBefore?: Integer;
+  /** Checks a signal's value against the schema of this wait. */
+  parse?: (value: unknown) => Parsed;
+  /** Describes the last signal that this wait has skipped. */
+  ignored?: string;
 }
 
 export interface Step extends Operation {
@@ -73,6 +78,8 @@ export class Execution {
   readonly held = new Map<number, string>();
   /** Entries that the cluster does not have yet. */
   readonly output: string[] = [];
+  /** Skipped signals that the driver has yet to report. */
+  readonly ignored: { name: string; text: string }[] = [];
   /** The reason of a cancellation that has arrived since the last `continueAsNew`. */
   cancellation: string | undefined;
   #root: Branch | undefined;
@@ -181,6 +188,7 @@ export class Execution {
       if (texts.length === 3) return `${texts.join(", ")}, and ${this.#pending.size - 3} more`;
       let text = nameOf(operation);
       if (operation.until !== undefined) text += ` until ${new Date(operation.until).toISOString().slice(0, -5)}Z`;
+      if (operation.ignored) text += ` (${operation.ignored})`;
       if (isStep(operation) && operation.failures > 0) {
         text += ` (attempt ${operation.failures} failed: ${operation.error?.slice(0, 200)})`;
       }
@@ -211,11 +219,13 @@ export class Execution {
     operation.wait?.resume();
   }
 
-  /** Removes the oldest kept signal of this name. */
-  takeSignal(name: string): Partial<Entry> | undefined {
-    const values = this.#signals.get(name);
-    if (values?.length === 1) this.#signals.delete(name);
-    return values && { value: values.shift() };
+  /** Removes the oldest kept signal that fits this wait, and the older ones of its name. */
+  takeSignal(operation: Operation & { name: string }): Partial<Entry> | undefined {
+    for (let values; (values = this.#signals.get(operation.name));) {
+      if (values.length === 1) this.#signals.delete(operation.name);
+      const outcome = this.#offer(operation, values.shift());
+      if (outcome) return outcome;
+    }
   }
 
   patched(name: string): boolean {
@@ -295,10 +305,22 @@ export class Execution {
 
   #signal(entry: Entry): void {
     const { name = "", value } = entry;
-    for (const listener of this.#listeners) if (listener.name === name) return this.resolve(listener, entry);
+    for (const listener of this.#listeners) {
+      if (listener.name !== name) continue;
+      const outcome = this.#offer(listener, value);
+      return outcome && this.resolve(listener, outcome);
+    }
     const values = this.#signals.get(name);
     if (values) values.push(value);
     else this.#signals.set(name, [value]);
+  }
+
+  /** Returns the outcome of the wait, or nothing if it skips the signal. */
+  #offer(operation: Operation, value: unknown): Partial<Entry> | undefined {
+    const result = operation.parse?.(value) ?? { value };
+    if (result.misfit === undefined) return result;
+    operation.ignored = `ignored one that does not fit: ${result.misfit.slice(0, 200)}`;
+    if (this.#isLive) this.ignored.push({ name: operation.name ?? "", text: operation.ignored });
   }
 
   #endAttempt(entry: Entry, operation: Operation | undefined): void {
@@ -359,7 +381,7 @@ export function isEvent({ kind }: Entry): boolean {
 export function roundTrip(value: unknown): unknown {
   if (typeof value === "function" || typeof value === "symbol")
     throw new TypeError(`JSON cannot hold a ${typeof value}`);
-  const text = stringifyResult(value);
+  const text = stringifyRecord(value);
   const bytes = Buffer.byteLength(text);
   if (bytes > VALUE_BYTES_MAX) throw new RangeError(`it has ${bytes} bytes; the limit is ${VALUE_BYTES_MAX}`);
   return parse(text);

@@ -7,14 +7,14 @@ import type { HandlerCall, Message } from "./commit.js";
 import { milliseconds } from "./durations.js";
 import { type Entry, type Execution, type Operation, roundTrip, type Step } from "./execution.js";
 import { Group, Mapping, shielded } from "./groups.js";
-import { copy, isEmpty } from "./handling.js";
-import type { Integer, Json, JsonObject } from "./json.js";
+import { isEmpty } from "./handling.js";
+import { checkText, type Integer, type Json, type JsonObject, parse, stringifyRecord } from "./json.js";
 import type { Duration, StepOptions } from "./options.js";
 import { CallFailed, Cancelled, StepFailed, TimedOut } from "./outcomes.js";
 import { never } from "./promises.js";
 import { checkCount, checkNames } from "./requests.js";
 import type { Reservation } from "./results.js";
-import { type Schema, validated } from "./schemas.js";
+import { parsed, type Schema } from "./schemas.js";
 import { type InputAnd, nameOf, type Workflow } from "./workflow.js";
 
 const BRANCHES_MAX = 1000;
@@ -33,6 +33,8 @@ export class Flow {
   readonly id: string;
   /** @internal */
   readonly compensations: { id: string; undo: Body }[] = [];
+  /** @internal The declared names. Without them, all are allowed. */
+  signals: readonly string[] | undefined;
   readonly #execution: Execution;
 
   /** @internal */
@@ -70,6 +72,7 @@ export class Flow {
     }
     const [retry, name] = [retryOf(options), options.name ?? run.name];
     if (typeof name !== "string" || !name) throw new TypeError("this function has no name: pass { name } before it");
+    checkText(name, "the name of a step");
     return this.#operation(`step ${name}`, async (branch) => {
       const count = (branch.steps.get(name) ?? 0) + 1;
       branch.steps.set(name, count);
@@ -93,24 +96,26 @@ export class Flow {
     });
   }
 
-  /** Takes the oldest signal of this name, and returns its value. One that arrived earlier has been kept. */
+  /** Returns the value of the oldest signal of this name, or waits for one. It skips those that do not fit `schema`. */
   signal<T = unknown>(
     name: string,
     options: { schema?: Schema<unknown, T>; timeout?: Duration | Date } = {},
   ): Promise<T> {
     checkName(name, "a signal");
+    if (this.signals?.includes(name) === false) {
+      throw new RangeError(`the workflow has no signal ${name}: its signals are ${JSON.stringify(this.signals)}`);
+    }
     checkNames(options, ["schema", "timeout"]);
     const { schema, timeout } = options;
     const until = timeout === undefined ? undefined : this.#deadline(timeout, "a timeout");
     return this.#operation(`signal ${name}`, async (branch) => {
-      const operation = { id: branch.nextId(), kind: "wait", name };
-      const kept = this.#execution.takeSignal(name);
+      const check = schema && ((value: unknown) => parsed(schema, value, `the signal ${name}`));
+      const operation = { id: branch.nextId(), kind: "wait", name, parse: check };
+      const kept = this.#execution.takeSignal(operation);
       if (kept) this.#execution.record(operation, { until });
       const outcome = kept ?? (await this.#waitUntil(branch, operation, until));
       if (!outcome) throw new TimedOut(`the signal ${name} did not arrive in time`);
-      return schema
-        ? validated(schema, outcome.value, `the signal ${name} does not fit its type`)
-        : (outcome.value as T);
+      return outcome.value as T;
     });
   }
 
@@ -141,6 +146,7 @@ export class Flow {
   ): Promise<Result>;
   child(workflow: Workflow | string, input?: unknown, options: { key?: string } = {}): Promise<unknown> {
     checkNames(options, ["key"]);
+    checkText(options.key ?? "", "the key of a child");
     const [service, data] = [nameOf(workflow), { input: roundTrip(input) }];
     return this.#operation(`child ${service}`, async (branch) => {
       const id = branch.nextId();
@@ -290,7 +296,8 @@ export class Flow {
   ): Promise<Partial<Entry> | undefined> {
     this.#execution.open(operation);
     this.#execution.record(operation, members);
-    await new Promise<void>((resolve) => (operation.wait = new Wait(branch, resolve, interrupt)));
+    const step = operation.kind === "step" ? operation.name : undefined;
+    await new Promise<void>((resolve) => (operation.wait = new Wait(branch, resolve, interrupt, step)));
     if (!operation.outcome?.cancelled) return operation.outcome;
     branch.throwIfCancelled();
     throw new Cancelled("the step was cancelled");
@@ -346,7 +353,8 @@ function messageOf([service, key, action, data]: MessageParts): { to: string; na
   if (!parts.every((part) => typeof part === "string" && part)) {
     throw new TypeError("pass a service, a key, an action and optionally data; none of them may be empty");
   }
-  const copied = copy(message.data ?? {});
+  checkText(parts.join(), "the address of a message");
+  const copied = parse(stringifyRecord(message.data ?? {})) as object;
   return { to: String(message.to), name: String(message.action), data: isEmpty(copied) ? undefined : copied };
 }
 

@@ -34,6 +34,8 @@ type Kept<Name, Value> = Name extends symbol
 
 const NUMBER = /^-?(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+const LONE_SURROGATE = /\p{Surrogate}/u;
+const DEPTH_MAX = 60;
 const MAY_ROUND = /\d[\d.]{15}|\d[eE]/;
 // Node.js 20 has no JSON.rawJSON, so exact numbers pass through JSON as strings with this unguessable prefix.
 const MARK = randomUUID();
@@ -70,12 +72,33 @@ export function stringify(value: unknown): string {
   return JSON.stringify(value, encode).replace(MARKED, "$1");
 }
 
-/** Like `stringify`, but undefined is null, also in a list. A `map` over sleeps or sends returns such a list. */
-export function stringifyResult(value: unknown): string {
+/**
+ * Like `stringify`, but it also throws for what the cluster rejects, and for built-in objects that JSON cannot hold.
+ *
+ * Undefined is null, also in a list. A `map` over sleeps or sends returns such a list.
+ */
+export function stringifyRecord(value: unknown): string {
+  const depths = new Map<unknown, number>();
   function replace(this: JsonObject, name: string, member: unknown): unknown {
-    return member === undefined && Array.isArray(this) ? null : encode.call(this, name, member);
+    if (member === undefined && Array.isArray(this)) return null;
+    const encoded = encode.call(this, name, member);
+    checkText(name, "the name of a member");
+    if (typeof encoded === "string") checkText(encoded, name || "the value");
+    if (typeof encoded !== "object" || encoded === null) return encoded;
+    const depth = (depths.get(this) ?? 0) + 1;
+    if (depth > DEPTH_MAX) throw new RangeError(`the value is nested more than ${DEPTH_MAX} levels deep`);
+    depths.set(encoded, depth);
+    const type = Object.prototype.toString.call(encoded).slice(8, -1);
+    if (type === "Error" || (type !== "Object" && type !== "Array" && Object.keys(encoded).length === 0)) {
+      throw new RangeError(`${name || "the value"} has the type ${type}, which JSON cannot hold`);
+    }
+    return encoded;
   }
   return JSON.stringify(value ?? null, replace).replace(MARKED, "$1");
+}
+
+export function checkText(text: string, what: string): void {
+  if (LONE_SURROGATE.test(text)) throw new RangeError(`${what} has a lone surrogate, which is half of a character`);
 }
 
 function encode(this: JsonObject, name: string, value: unknown): unknown {

@@ -10,6 +10,9 @@ interface Unawaited {
   rejection?: { cause: unknown };
 }
 
+/** The results of `then`, `catch` and `finally` that a workflow's code has called. */
+const chained = new WeakSet<Promise<unknown>>();
+
 /** The promises of one branch that nothing has awaited yet. */
 export class Promises {
   readonly #unawaited = new Map<Promise<unknown>, Unawaited>();
@@ -22,7 +25,7 @@ export class Promises {
   }
 
   /** Throws if one was forgotten. Without `isWaiting`, a pending promise has no operation to lose. */
-  check(isWaiting: boolean): void {
+  check(isWaiting: boolean, unfinishedStep: string | undefined): void {
     const all = [...this.#unawaited.values()];
     const label = all.find((one) => one.label)?.label;
     if (label) throw new Error(`${label} was never awaited`);
@@ -30,6 +33,9 @@ export class Promises {
     if (rejection)
       throw new Error(`a promise was never awaited, and has failed: ${String(rejection.cause)}`, rejection);
     if (isWaiting && all.some((one) => one.isOriginal)) throw new Error("an async function was never awaited");
+    if (unfinishedStep && [...this.#unawaited.keys()].some((promise) => chained.has(promise))) {
+      throw new Error(`step ${unfinishedStep} was never awaited`);
+    }
   }
 
   /** V8 reports each `await` and `then` as a new promise whose parent is the awaited one. */
@@ -79,8 +85,27 @@ export class Microtasks {
     const promises = this.current();
     if (!promises) return;
     promises.add(promise, parent);
+    promise.then = chainThen as typeof promise.then;
+    promise.finally = chainFinally;
     this.#created.push([promises, promise]);
   };
+}
+
+/** The hook cannot tell `then` from `await`. `Promise.race` also calls `then`, but with two built-in functions. */
+function chainThen(this: Promise<unknown>, onValue?: () => unknown, onError?: () => unknown): Promise<unknown> {
+  const result = Promise.prototype.then.call(this, onValue, onError);
+  if (!isBuiltIn(onValue) || !isBuiltIn(onError)) chained.add(result);
+  return result;
+}
+
+function chainFinally(this: Promise<unknown>, onEnd?: (() => void) | null): Promise<unknown> {
+  const result = Promise.prototype.finally.call(this, onEnd);
+  chained.add(result);
+  return result;
+}
+
+function isBuiltIn(callback: (() => unknown) | undefined): boolean {
+  return callback?.name === "" && String(callback).endsWith("{ [native code] }");
 }
 
 /** A promise that never settles. The code that awaits it never continues, and is collected as garbage. */

@@ -16,7 +16,10 @@ const BOUNDS: Record<string, Record<string, string>> = {
 export interface Schema<Input = unknown, Output = Input> {
   readonly "~standard": {
     readonly validate: (value: unknown) => Validation<Output> | Promise<Validation<Output>>;
-    readonly jsonSchema: { readonly input: (options: { target: "draft-2020-12" }) => JsonObject };
+    readonly jsonSchema: {
+      readonly input: (options: { target: "draft-2020-12" }) => JsonObject;
+      readonly output?: (options: { target: "draft-2020-12" }) => JsonObject;
+    };
     readonly types?: { readonly input: Input; readonly output: Output } | undefined;
   };
 }
@@ -51,12 +54,27 @@ export interface FieldType extends JsonObject {
 /** Throws a `Misfit` whose text begins with `failure` if the value does not fit. */
 export async function validated<T>(schema: Schema<unknown, T>, value: unknown, failure: string): Promise<T> {
   const result = await schema["~standard"].validate(value);
-  if (!result.issues) return result.value;
-  const texts = result.issues.slice(0, 5).map(({ path = [], message }) => {
+  if (result.issues) throw new Misfit(`${failure}: ${describeIssues(result.issues)}`);
+  return result.value;
+}
+
+/** The parsed value, or why it does not fit. */
+export type Parsed = { value: unknown; misfit?: undefined } | { misfit: string };
+
+/** Like `validated`, for a caller that cannot wait. */
+export function parsed(schema: Schema, value: unknown, place: string): Parsed {
+  const result = schema["~standard"].validate(value);
+  if (!(result instanceof Promise)) return result.issues ? { misfit: describeIssues(result.issues) } : result;
+  result.catch(() => {});
+  throw new TypeError(`the schema of ${place} is async, or has thrown an error`);
+}
+
+function describeIssues(issues: readonly Issue[]): string {
+  const texts = issues.slice(0, 5).map(({ path = [], message }) => {
     const place = path.map((part) => String(typeof part === "object" ? part.key : part)).join(".");
     return place ? `${place}: ${message}` : message;
   });
-  throw new Misfit(`${failure}: ${texts.join("; ")}`);
+  return texts.join("; ");
 }
 
 /** A value does not fit its schema. */
@@ -79,6 +97,17 @@ export function fieldsOf(schema: Schema, place: string): Record<string, FieldTyp
     if (value !== null && field.type !== "timestamp" && stringify(value) === stringify(again)) field.default = value;
   }
   return fields;
+}
+
+/** A transform shows as an output that JSON Schema cannot describe. */
+export function checkNoTransform(schema: Schema, place: string): void {
+  try {
+    schema["~standard"].jsonSchema.output?.({ target: "draft-2020-12" });
+  } catch (cause) {
+    throw new TypeError(`${place} cannot have a transform: handlers would store its result and apply it again`, {
+      cause,
+    });
+  }
 }
 
 export function merged(base: JsonObject, extra: JsonObject): JsonObject {

@@ -41,6 +41,8 @@ class TestCluster {
   readonly #remove: () => void;
   readonly #onError: (error: Error) => void;
   readonly #workers: Worker[] = [];
+  #current: Worker | undefined;
+  /** The error that has stopped the current worker. */
   #failure: unknown;
   #isClosed = false;
 
@@ -55,7 +57,7 @@ class TestCluster {
 
   /** Waits until no message is under way, no handler or step is running, and no timer is due. */
   settle(options: { timeoutSeconds?: number } = {}): Promise<void> {
-    return this.advance({}, options);
+    return this.advance({ seconds: 0 }, options);
   }
 
   /** Moves the clock from timer to timer, and settles at each. `timeoutSeconds` (20) limits one such wait. */
@@ -88,11 +90,16 @@ class TestCluster {
       await app.applyWith(this.environment, { allowBreaking }, schemas);
     }
     for (const old of this.#workers) old.stop();
+    this.#failure = undefined;
+    this.#current = undefined;
     if (!app.needsWorker) return;
     const onError = (error: Error): void => void (this.#isClosed || this.#onError(error));
     const worker = app.worker(this.client, { signals: false, onError });
     this.#workers.push(worker);
-    worker.run().catch((error: unknown) => (this.#failure ??= error));
+    this.#current = worker;
+    worker.run().catch((error: unknown) => {
+      if (worker === this.#current) this.#failure = error;
+    });
   }
 
   /** Stops the worker without waiting for its steps, and removes the cluster. */

@@ -3,6 +3,8 @@
 /** A function that `App.workflow` has declared. Pass it to `Client.start` or `Flow.child`. */
 export interface Workflow<Input = never, Result = unknown> {
   readonly name: string;
+  /** @internal Rejects an input that does not fit the workflow's schema. */
+  readonly parse?: (json: unknown) => unknown;
   /** Only for the type checker. */
   readonly types?: (input: Input) => Result;
 }

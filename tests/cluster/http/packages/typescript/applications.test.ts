@@ -43,10 +43,13 @@ function declare(schema: z.ZodType<z.output<typeof cart>>) {
     else state.lines.unshift(data);
     return { lines: state.lines.length };
   });
-  return { app, carts, open, look, add };
+  const spoil = carts.handler("spoil", { attempts: 1, parked: "refuse" }, ({ state }) => {
+    state.either = true as never;
+  });
+  return { app, carts, open, look, add, spoil };
 }
 
-const { app, carts, open, look, add } = declare(cart);
+const { app, carts, open, look, add, spoil } = declare(cart);
 const isxd = await start(app);
 const { client } = isxd;
 
@@ -77,6 +80,7 @@ test("a declaration that isx cannot store is an error", () => {
   assert.throws(() => other.entity("a", z.object({ b: z.date() })), /a: Date cannot be represented/);
   assert.throws(() => other.entity("a", z.array(z.int())), /must be an object/);
   assert.throws(() => other.entity("a", {} as never), /Standard JSON Schema/);
+  assert.throws(() => other.entity("a", z.object({ b: z.int().transform((b) => 100 * b) })), /cannot have a transform/);
   assert.throws(() => other.entity("A", z.object({})), /lower-case/);
   assert.throws(() => app.workflow("cart", async () => {}), /already has a service cart/);
   assert.throws(() => carts.handler("add", {}, () => {}), /already has a function/);
@@ -99,6 +103,8 @@ test("handlers have typed state, data and replies", async () => {
     client.invoke(add("c", { sku: "a", count: 13 })),
     /Refused: .*the data is invalid: count: unlucky/,
   );
+  await assert.rejects(client.invoke(spoil("c")), /the new state of cart\/c does not fit its type: either/);
+  await assert.rejects(async () => add("c", { sku: "a" }), /pass it to flow.call or client.invoke/);
   assert.deepEqual((await client.read(carts, "c"))?.lines, [{ sku: "a", count: 1 }]);
 
   const fake = new isx.FakeEntity("cart/f", cart.parse({ owner: "Ada" }));

@@ -71,6 +71,15 @@ const values = app.workflow("values", async (flow) => {
   return { sleeps, made, nothing, pair, numbered: await listOf(numbered), now: flow.now() };
 });
 
+const nest = (depth: number): unknown => (depth === 0 ? 0 : [nest(depth - 1)]);
+
+const extremes = app.workflow("extremes", async (flow) => {
+  await flow.step(nest, 60);
+  await flow.step({ name: "fail", attempts: 1 }, () => {
+    throw new Error("😀".slice(0, 1), { cause: new Error("why") });
+  });
+});
+
 const MISTAKES: Record<string, [error: RegExp, make: (flow: isx.Flow) => unknown]> = {
   bug: [/SyntaxError/, (flow) => flow.all([() => flow.sleep({ days: 1 }), () => JSON.parse("{")])],
   body: [
@@ -89,12 +98,16 @@ const MISTAKES: Record<string, [error: RegExp, make: (flow: isx.Flow) => unknown
     /an async function was never awaited/,
     (flow) => void (async () => void (await flow.step(act, "forgotten")))(),
   ],
+  caught: [/step act was never awaited/, (flow) => void flow.step(act, "forgotten").catch(console.error)],
+  chained: [/step act was never awaited/, (flow) => void flow.step(act, "one").then(() => flow.step(act, "two"))],
+  wrapped: [/step act was never awaited/, (flow) => void (async () => flow.step(act, "one"))().finally(() => {})],
   thrown: [/never awaited, and has failed: SyntaxError/, () => void (async () => JSON.parse("{"))()],
   eager: [/flow.all needs a function/, (flow) => flow.all([flow.step(act, "forgotten") as never])],
   unnamed: [/has no name/, (flow) => flow.step(() => 1)],
   number: [/a sleep must have days, hours, minutes or seconds/, (flow) => flow.sleep(5 as never)],
+  empty: [/a sleep must have days/, (flow) => flow.sleep({ days: undefined })],
+  data: [/lone surrogate/, (flow) => flow.send("mistaken", "k", "signal", { ["😀".slice(0, 1)]: 1 })],
   service: [/no service `nowhere`/, (flow) => flow.call("nowhere", "k", "add")],
-  result: [/its result cannot be recorded/, (flow) => flow.step({ name: "set" }, () => new Set())],
 };
 
 const mistaken = app.workflow("mistaken", async (flow) => {
@@ -104,11 +117,27 @@ const mistaken = app.workflow("mistaken", async (flow) => {
   return "mended";
 });
 
+const RESULTS: Record<string, [error: RegExp, value: unknown]> = {
+  set: [/\[object Set]/, new Set()],
+  surrogate: [/lone surrogate/, "😀".slice(0, 1)],
+  deep: [/more than 60 levels/, nest(61)],
+  response: [/has the type Response/, new Response("")],
+  error: [/has the type Error/, [new RangeError("")]],
+};
+
+const unrecordable = app.workflow("unrecordable", async (flow, isStep: boolean) => {
+  const name = flow.key.replace(/-.*/, "");
+  const get = () => (broken.has(flow.key) ? RESULTS[name]?.[1] : "mended");
+  return isStep ? flow.step(get) : get();
+});
+
 const nested = app.workflow("nested", async (flow) => {
   await flow.step({ name: "outer", attempts: 1 }, () => flow.sleep({ days: 1 }));
 });
 
-const typed = app.workflow("typed", async (flow) => flow.signal("n", { schema: z.object({ n: z.int() }) }));
+const typed = app.workflow("typed", async (flow) =>
+  flow.signal("n", { schema: z.object({ n: z.int() }), timeout: { days: 1 } }),
+);
 
 const late = app.workflow("late", async (flow) => {
   await Promise.all([flow.signal("go"), gates.late.opened.then(() => flow.step(act, `${flow.key} foreign`))]);
@@ -204,12 +233,43 @@ for (const [name, [error]] of Object.entries(MISTAKES)) {
   });
 }
 
-test("a step cannot use the flow, and a signal must fit its schema", async () => {
+test("a result that cannot be recorded parks the run until it is mended", async () => {
+  for (const [name, [error]] of Object.entries(RESULTS)) {
+    for (const isStep of [true, false]) {
+      const key = `${name}-${isStep}`;
+      broken.add(key);
+      const run = await client.start(unrecordable, key, isStep);
+      await assert.rejects(run.result(), new RegExp(`is parked: .*result cannot be recorded: .*${error.source}`));
+      broken.clear();
+      await isxd.isxctl("handler", "retry", "unrecordable", "--key", key);
+      assert.equal(await run.result(), "mended");
+    }
+  }
+});
+
+test("a step cannot use the flow", async () => {
   await assert.rejects((await client.start(nested, "n")).result(), /RunFailed: .*and not in a step/);
-  const run = await client.start(typed, "t");
-  await run.signal("n", { n: "1" });
-  await assert.rejects(run.result(), /is parked: TypeError: the signal n does not fit its type: n: /);
   assert.throws(isx.currentStep, /only in a function that flow.step runs/);
+});
+
+test("a step's error is well-formed, and has its cause", async () => {
+  const run = await client.start(extremes, "e");
+  await assert.rejects(run.result(), /RunFailed: .*Error: \ufffd; caused by Error: why/);
+});
+
+test("a signal that does not fit is skipped, and reported once", async () => {
+  const run = client.run(typed, "t");
+  await run.signal("n", "early");
+  await client.start(typed, "t");
+  await isxd.settle();
+  const [deadline] = `${(await run.status()).waiting}`.split(" (");
+  await run.signal("n", { n: "1" });
+  await isxd.settle();
+  assert((await run.status()).waiting?.startsWith(`${deadline} (ignored one that does not fit: n: `));
+  await isxd.deploy(app);
+  await run.signal("n", { n: 2 });
+  assert.deepEqual(await run.result(), { n: 2 });
+  assert.equal(reports.filter((text) => text.startsWith("signal n of typed/t: ignored")).length, 2);
 });
 
 test("code that continues after a foreign promise begins nothing", async () => {

@@ -69,6 +69,8 @@ const blocked = app.workflow("blocked", async (flow) => {
   await flow.step(block, `${flow.key} block`);
 });
 
+const misspelt = app.workflow("misspelt", { signals: ["approve"] }, async (flow) => flow.signal("aprove"));
+
 const slow = app.workflow("slow", async (flow) =>
   flow.step({ name: "hang", attempts: 2, timeoutSeconds: 0.01 }, () => new Promise(() => {})).catch(reasonOf),
 );
@@ -132,7 +134,8 @@ test("a key is started once, and keeps early signals", async () => {
   await assert.rejects(run.result({ waitSeconds: 0 }), /RunPending: saga\/once is pending/);
   await assert.rejects(run.signal("aprove"), /no signal `aprove`/);
   // @ts-expect-error The input is a string.
-  await assert.rejects(client.start(saga, "once", 7), isx.InvalidDocument);
+  await assert.rejects(client.start(saga, "once", 7), /the input does not fit the function/);
+  await assert.rejects(client.start("saga", "once", 7), isx.InvalidDocument);
   for (const isNew of [true, false]) assert.equal((await client.start(saga, "once", "b")).isNew, isNew);
   assert.deepEqual([await run.result(), done("once")], ["first", ["a", "b"]]);
   await assert.rejects(client.start(saga, "once", "c"), isx.Conflict);
@@ -222,6 +225,10 @@ test("a long step is cancelled, and a slow one times out", async () => {
   assert.equal(await (await client.start(slow, "s")).result(), "Error: the step ran for more than 0.01 s");
 });
 
+test("a wait for an undeclared signal parks the run", async () => {
+  await assert.rejects((await client.start(misspelt, "m")).result(), /is parked: .*has no signal aprove/);
+});
+
 test("the loser of a race takes no signal", async () => {
   const run = await client.start(racer, "r");
   await run.signal("no", "1");
@@ -275,7 +282,8 @@ test("the timeline and the commands explain a run", async () => {
   await isxd.isxctl("workflow", "signal", "saga", "told", "approve", "--data", "12345678901234567890");
   assert.equal(await client.run(saga, "told").result(), 12345678901234567890n);
   const actions = (await listOf(client.service("saga").timeline("told"))).map(({ action }) => action);
-  assert.deepEqual(actions.reverse(), ["start", "step act", "step act, wait approve", "signal", "complete"]);
+  const turns = ["begin act", "step act, begin act", "step act, wait approve"];
+  assert.deepEqual(actions.reverse(), ["start", ...turns, "signal", "complete"]);
   await assert.rejects(client.start("stock", "s"), /not a workflow/);
 });
 
@@ -306,6 +314,7 @@ test("changed code parks a run, and a patch does not", async () => {
   await isxd.deploy(version(extended));
   await old.signal("wait1");
   await assert.rejects(old.result(), /has step b \(operation 2\), but the code has step new/);
+  assert(!(await old.status()).waiting);
   assert.match(`${(await retryWith(version(["a", "wait1"]))).error}`, /but the code has signal wait1/);
   assert.match(`${(await retryWith(version(["a"]))).error}`, /but the code has ended/);
   assert.equal((await retryWith(version(extended, "new"))).waiting, "signal wait2");
