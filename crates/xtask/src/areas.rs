@@ -241,6 +241,8 @@ fn http(settings: Settings) -> Result<Vec<Part>> {
         script("pytest", "packages/sweep.py", "-s"),
         script("pytest", "packages/sweep_orders.py", "-s"),
         script("pytest", "packages/sweep_handlers.py", "-s"),
+        script("pytest", "packages/sweep_workflows.py", "-s"),
+        script("pytest", "packages/sweep_typescript_workflows.py", "-s"),
         script("python3", "outside/api.py", &seconds).timed(true),
         script("python3", "outside/console.py", ""),
         script("python3", "outside/proxy.py", ""),

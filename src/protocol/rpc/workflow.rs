@@ -28,9 +28,9 @@ pub const TURN_ENTRIES_MAX: usize = 1_000;
 pub const ID_BYTES_MAX: usize = 200;
 
 /// The kinds of entries that a worker writes. The cluster writes all others.
-const WORKER_KINDS: [&str; 13] = [
-    "step", "retry", "sleep", "wait", "time", "patch", "call", "send", "child", "reserve", "confirm", "release",
-    "refund",
+const WORKER_KINDS: [&str; 14] = [
+    "begin", "step", "retry", "sleep", "wait", "time", "patch", "call", "send", "child", "reserve", "confirm",
+    "release", "refund",
 ];
 
 /// Names the first entries of a journal. The checksum tells them from those of a restored or restarted run.

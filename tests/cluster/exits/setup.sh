@@ -29,6 +29,12 @@ isxctl entity job put j-1 --data '{}'
 isxctl entity job call j-1 run --no-wait --request-id r-0000000000000000000000000w
 isxctl handler skip job --key j-1 --id $(isxctl entity job inbox j-1 -o name) --yes
 isxctl entity job call j-1 run --no-wait --request-id r-0000000000000000000000000g
+# t-1 waits for a worker, t-2 has ended, and t-3 is asked to stop.
+printf '%s\n' 'service = "trip"' '[workflow]' > trip.toml
+isxctl schema apply --create -f trip.toml --timeout 20s
+for key in t-1 t-2 t-3; do isxctl workflow start trip $key; done
+isxctl workflow cancel trip t-2 --force --yes
+isxctl workflow cancel trip t-3
 # A service with history, in which one entity has two versions.
 isxctl service create kept --timeout 20s
 isxctl service set kept --keep-history 1d --timeout 20s

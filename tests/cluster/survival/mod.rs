@@ -56,7 +56,7 @@ fn states_of(kind: RowKind) -> &'static [&'static str] {
         Tentative => &["confirmed_amounts", "reservations"],
         Rejected => &["refusals"],
         Parked => &["parked_messages"],
-        Queued => &["inboxes", "pending_timers", "fired_timers"],
+        Queued => &["inboxes", "pending_timers", "fired_timers", "runs_and_journals"],
         Inbox => &["inboxes", "leases"],
         Timer => &["pending_timers", "expiry"],
         // These belong to the cluster or to a shard, and to no entity.
@@ -154,7 +154,7 @@ fn check(group: usize, founder: Option<Release>) {
     let create = script(&format!("new_cluster a {nodes}; settle; {base}; create_states"));
     home.sh(r#"cp "$REPO"/tests/cluster/survival/*.toml ."#);
     match founder {
-        None => home.sh(&format!("{create}; create_history")),
+        None => home.sh(&format!("{create}; create_new_states")),
         Some(release) => home.sh(&release.script(&format!("sed -i /drop_refused/d item.toml; {create}"))),
     };
     let exists = |found: &str| !found.is_empty();

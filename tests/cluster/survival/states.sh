@@ -54,7 +54,12 @@ create_states() {
     item patch stream --set note=later
 }
 
-create_history() { isxctl service set item --keep-history 30d; item patch past --set note=later; }
+create_new_states() {
+    isxctl service set item --keep-history 30d; item patch past --set note=later
+    printf '%s\n' 'service = "trip"' '[workflow]' > trip.toml
+    isxctl schema apply --create -f trip.toml
+    isxctl workflow start trip run; isxctl workflow signal trip run approve --data 77
+}
 
 renew() { work '{"extend":[{"entity":"item/lease",'"$(member id < lease.json)"',"seconds":3600}]}' | grep -o '"extended":.true'; }
 
@@ -77,6 +82,9 @@ probe_index_entries() { item list --where tag=red -o name; }
 probe_links_and_sums() { item get sum -o json | member weight; }
 probe_retained_history() { item get past --version 1 -o json | member note; }
 probe_history_setting() { isxctl service show item -o json | member keepMs | cut -d: -f1; }
+probe_runs_and_journals() {
+    isxctl workflow show trip run -o json | member value && work '{"handlers":["trip.run"],"leaseSeconds":1,"waitSeconds":4}' | member entity
+}
 # A position that is lost must be refused, and never be accepted in silence.
 probe_stream_positions() {
     local events=$(stream -H "last-event-id: $(cat position)")

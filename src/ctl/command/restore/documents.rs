@@ -63,6 +63,15 @@ pub(super) async fn run(
     is_plan: bool,
 ) -> Ended {
     let services = selection.services(&manifest.catalog, &target.catalog)?;
+    let names = manifest.catalog.services.iter().map(|service| &*service.name);
+    let workflows =
+        Vec::from_iter(names.filter(|name| selection.service.is_empty() && is_workflow(&manifest.catalog, name)));
+    if !workflows.is_empty() {
+        env.say(&format!(
+            "note: only a full restore brings back the runs of {}",
+            workflows.join(", ")
+        ));
+    }
     let job = Job {
         env,
         link,
@@ -106,6 +115,10 @@ fn schema_of(catalog: &Catalog, service: &str) -> Option<Schema> {
         .ok()
 }
 
+fn is_workflow(catalog: &Catalog, service: &str) -> bool {
+    schema_of(catalog, service).is_some_and(|schema| schema.workflow().is_some())
+}
+
 /// Orders services so that parents come before their children, because a missing parent refuses a child's link.
 pub(crate) fn parents_first<'n, 's>(
     mut left: Vec<&'n str>,
@@ -130,7 +143,10 @@ impl Selection {
             .map(|service| service.name.as_str())
             .filter(|name| index::parts(name).is_none());
         let left: Vec<&str> = names
-            .filter(|name| self.service.is_empty() || self.service.iter().any(|wanted| wanted == name))
+            .filter(|name| match self.service.is_empty() {
+                true => !is_workflow(source, name),
+                false => self.service.iter().any(|wanted| wanted == name),
+            })
             .collect();
         if let Some(name) = self.service.iter().find(|name| !left.contains(&name.as_str())) {
             return Err(CtlError::new(
@@ -155,7 +171,7 @@ impl Selection {
             (None, None) => {}
         }
         for name in left.iter().map(|name| self.target.as_deref().unwrap_or(name)) {
-            if schema_of(target, name).is_some_and(|schema| schema.workflow().is_some()) {
+            if is_workflow(target, name) {
                 let text = format!(
                     "cannot restore documents into {name}: it is a workflow, and only a full restore brings back runs"
                 );

@@ -26,6 +26,7 @@ use isx_protocol::schema::rebuild::describe;
 use isx_protocol::schema::validate::tell;
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::shard_map::usual_copies;
+use isx_state::directory::catalog::SCHEMAS_AT_ONCE;
 
 /// How long `schema apply` waits for the cluster to rebuild derived data.
 const REBUILD_WAIT: Duration = Duration::from_secs(5);
@@ -118,6 +119,10 @@ pub(super) async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     let is_missing = |new: &&Read| args.create && map.services.iter().all(|known| known.name != new.schema.service);
     let missing = Vec::from_iter(read.iter().filter(is_missing).map(|new| new.schema.service.as_str()));
     missing.iter().try_for_each(|name| check_service(name))?;
+    if !missing.is_empty() && read.len() > SCHEMAS_AT_ONCE {
+        let text = format!("{} schemas: 1 to {SCHEMAS_AT_ONCE} can be set at once", read.len());
+        return Err(CtlError::new(exit::REFUSED, text));
+    }
     let replicas = usual_copies(
         map.nodes
             .iter()

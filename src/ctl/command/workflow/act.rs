@@ -123,7 +123,7 @@ pub(super) async fn cancel(
                 run.key
             )),
         ),
-        false => Ok(()),
+        false => Ok(reply["repeated"] == true),
     };
     if env.only_tries() && !env.global.dry_run {
         check(send(env, client, run, (CANCEL, data.clone()), RequestId::random()).await?)?;
@@ -132,12 +132,15 @@ pub(super) async fn cancel(
         true => env.consent(&format!("end {} without its compensations", run.name()))?,
         false => env.agreed(),
     }
-    check(send(env, client, run, (CANCEL, data), RequestId::random()).await?)?;
+    let is_repeated = check(send(env, client, run, (CANCEL, data), RequestId::random()).await?)?;
     let dry_run = env.global.dry_run;
     let document = json!({
         "schema": "isx.workflow.cancel/1", "workflow": run.workflow, "key": run.key, "force": force, "dryRun": dry_run,
     });
     let text = match (force, dry_run) {
+        _ if is_repeated => {
+            "was already asked to stop, and is not asked again; --force ends it without its compensations"
+        }
         (true, true) => "would be ended",
         (true, false) => "cancelled",
         (false, true) => "would be asked to stop",

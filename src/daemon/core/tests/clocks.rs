@@ -14,6 +14,10 @@ impl Cluster {
     }
 
     pub(super) fn split(&mut self, at: &str, id: u128) {
+        self.split_position(Position::new("campaign", at), id);
+    }
+
+    pub(super) fn split_position(&mut self, at: Position, id: u128) {
         let Response::Ids { first } = self.ask(
             1,
             Request::AllocateIds {
@@ -23,11 +27,11 @@ impl Cluster {
         ) else {
             panic!()
         };
-        let shard = self.holder(at);
+        let shard = self.nodes[&NodeId(1)].0.map().find(&at).expect("a shard").clone();
         let split = Request::SplitShard {
             shard: shard.id,
             epoch: shard.epoch,
-            at: Position::new("campaign", at),
+            at,
             child: ShardId(first),
             id: RequestId(id + 1),
         };

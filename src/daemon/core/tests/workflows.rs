@@ -296,6 +296,26 @@ fn the_rows_of_a_long_journal_go_after_a_restart_and_after_a_delete() {
 }
 
 #[test]
+fn a_journal_counts_towards_the_size_of_its_shard() {
+    let size = |app: &App| {
+        let replicas = app.cluster.nodes[&NodeId(1)].0.replicas();
+        let runs = replicas.filter(|replica| replica.shard.range.service() == "profile");
+        runs.map(|replica| replica.bytes).sum::<u64>()
+    };
+    let mut app = started();
+    let large = json!({"kind": "step", "id": "1", "value": "x".repeat(50_000)});
+    app.turn("r", &[large], Then::Continue);
+    let before = size(&app);
+    assert!((50_000..51_000).contains(&before), "{before}");
+    let at = Position::new("profile", "m");
+    app.cluster.split_position(at, 1);
+    app.cluster.run(200);
+    assert_eq!(size(&app), before);
+    app.write_run("r", Change::Delete);
+    assert_eq!(size(&app), 0);
+}
+
+#[test]
 fn an_operator_resumes_or_ends_a_parked_run() {
     let mut app = started();
     for (command, state) in [(InboxWrite::Retry(Selection::default()), "running"), (skip(), "failed")] {

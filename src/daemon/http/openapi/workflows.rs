@@ -19,7 +19,7 @@ pub(super) fn all() -> Value {
         "Signal": {},
         "Signalled": object(&json!({"started": boolean}), &["started"]),
         "CancelRun": object(&json!({"reason": maybe, "force": {"type": ["boolean", "null"]}}), &["reason", "force"]),
-        "RunCancelled": object(&json!({"accepted": boolean}), &["accepted"]),
+        "RunCancelled": object(&json!({"accepted": boolean, "repeated": boolean}), &["accepted", "repeated"]),
         "Journal": object(&json!({
             "from": integer, "after": cursor(), "cursor": cursor(), "more": boolean, "awake": boolean, "now": integer,
             "entries": objects,

@@ -9,6 +9,7 @@ use isx_protocol::{generation, level};
 use super::json;
 use super::record::Record;
 use crate::entity::document::subject::residue;
+use crate::entity::handlers::workflow;
 use crate::entity::messages::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
 use crate::entity::write::machine::decode_current;
 use crate::row_kinds::{self, Backup};
@@ -101,10 +102,11 @@ pub(crate) fn replace(
 }
 
 fn remove(row: &Bytes, value: &Bytes, shard: &mut ShardState, state: &mut dyn State) -> Result<(), StateError> {
-    let Some((entity, kind, _)) = split_row_key(row) else {
+    let Some((entity, kind, rest)) = split_row_key(row) else {
         return Ok(());
     };
     state.put(row.clone(), None);
+    shard.bytes = shard.bytes.saturating_sub(workflow::counted_bytes(kind, &rest, value));
     let mut tally: Tally = match RowKind::of(kind) {
         Some(RowKind::Outbox | RowKind::Parked | RowKind::Body) => {
             read_row(&tally_row(&entity), state)?.unwrap_or_default()
@@ -153,6 +155,7 @@ pub(crate) fn put(row: &Bytes, value: &Bytes, shard: &mut ShardState, state: &mu
         return Ok(());
     };
     state.put(row.clone(), Some(value.clone()));
+    shard.bytes += workflow::counted_bytes(kind, &rest, value);
     let kind = RowKind::of(kind);
     shard.add_residue(Residue {
         sources: (kind == Some(RowKind::Source)).into(),

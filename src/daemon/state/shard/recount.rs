@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::ShardState;
 use crate::entity::document::subject::residue;
+use crate::entity::handlers::workflow;
 use crate::entity::write::machine::decode_current;
 use crate::history;
 use crate::rows::{RowVisitor, State, StateError};
@@ -38,9 +39,11 @@ impl Recount {
             self.history_bytes = self.history_bytes.saturating_add_signed(bytes);
             return;
         }
-        let Some((position, kind, _)) = split_row_key(row) else {
+        let Some((position, kind, rest)) = split_row_key(row) else {
             return;
         };
+        let journal = workflow::counted_bytes(kind, &rest, value);
+        self.bytes = self.bytes.saturating_add_signed(sign * journal as i64);
         self.residue.sources += sign * i64::from(kind == RowKind::Source as u8);
         let Some(Ok(head)) = (kind == RowKind::Head as u8).then(|| decode_current(row, value)) else {
             return;

@@ -245,23 +245,20 @@ def check_handlers(page, local):
 
 def check_timeline(page, local):
     shutil.copytree(cluster.REPO / "examples/apps/orders", local.home / "orders", ignore=shutil.ignore_patterns(".*"))
-    local.sh("""for service in warehouse payment shop-order; do
-                    isxctl service create $service; isxctl service set $service --keep-history 30d
-                done
-                cd orders; isxctl schema apply -f warehouse.toml -f payment.toml -f order.toml
-                isxctl client generate --lang python --package > schema.py""")
+    local.sh(f"""cd orders; '{sys.executable}' shop.py apply
+                 for service in warehouse shop-order; do isxctl service set $service --keep-history 30d; done""")
     # The eighth order exceeds the limit of its card.
     order = local.sh(f"cd orders; '{sys.executable}' orders.py").splitlines()[7].split()[0]
     page.goto(f"{page.url.split('#')[0]}#shop-order/{order}")
-    shows(page, "#timeline li >> nth=0", '"compensating" → "compensated"')
+    shows(page, "#timeline li >> nth=0", '"running" → "failed"')
     look(page, "console-timeline")
-    page.click("#timeline dd div:has(b:text-is('authorize')) a")
-    shows(page, "h1", "payment")
-    shows(page, "#timeline .linked", "refused")
+    page.click("#timeline dd div:has(b:text-is('reserve')) a >> nth=0")
+    shows(page, "h1", "warehouse")
+    shows(page, "#timeline .linked", "reserve")
     look(page, "console-linked")
     page.click("#timeline .linked .title a >> nth=0")
     shows(page, "h1", "shop-order")
-    shows(page, "#timeline .linked", '"reserving" → "authorizing"')
+    shows(page, "#timeline .linked", "reserve to warehouse/")
 
     local.sh("""isxctl entity account put long --data '{}'; isxctl entity account put short --data '{}'
                 isxctl entity account send long --to account/short --action merge --data '{"n":1}'

@@ -213,6 +213,7 @@ impl Handling<'_> {
         });
         let running = Running {
             handling: self,
+            counted: journal.bytes,
             journal,
             run,
         };
@@ -342,9 +343,11 @@ impl Running<'_, '_> {
             (Some("null") | None, _) => "the run was cancelled".to_owned(),
             _ => return refuse(Code::AgainstSchema, "`reason` must be a string"),
         };
-        let reply = format!(r#"{{"accepted":{}}}"#, self.is_open());
+        let is_repeated = self.is_open() && self.run.is_cancelling && !is_forced;
+        let repeated = if is_repeated { r#","repeated":true"# } else { "" };
+        let reply = format!(r#"{{"accepted":{}{repeated}}}"#, self.is_open());
         // A second request would interrupt the run's compensation.
-        if self.is_open() && (is_forced || !self.run.is_cancelling) {
+        if self.is_open() && !is_repeated {
             self.run.is_cancelling = true;
             self.append_event(
                 CANCEL,

@@ -28,7 +28,7 @@ pub struct Journal {
     oldest: u64,
     first: u64,
     pub end: JournalCursor,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

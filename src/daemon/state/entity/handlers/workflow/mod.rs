@@ -18,7 +18,7 @@ use isx_protocol::codec;
 use isx_protocol::history::Event;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, Origin};
-use isx_protocol::key::Position;
+use isx_protocol::key::{Position, RowKind};
 use isx_protocol::schema::{ChangeKind, Document, Raw, Schema};
 use isx_protocol::timer::{Schedule, Timer};
 use isx_protocol::units::instant_text;
@@ -100,7 +100,15 @@ pub fn record(run: &Position, state: &dyn State) -> Result<Record, StateError> {
     Ok(read_row(&record_row(run), state)?.unwrap_or_default())
 }
 
-fn store(run: &Position, record: &Record, state: &mut dyn State) {
+/// What a row adds to its shard's size, if it is the record of a run: the entries of its journal. Unit: bytes.
+pub(crate) fn counted_bytes(kind: u8, rest: &[u8], value: &[u8]) -> u64 {
+    let record = (kind == RowKind::Queued as u8 && rest == [RECORD]).then(|| codec::decode::<Record>(value));
+    record.and_then(Result::ok).map_or(0, |record| record.journal.bytes)
+}
+
+/// `counted` is the journal's size in the stored record.
+fn store(run: &Position, record: &Record, counted: u64, state: &mut dyn State, delta: &mut Delta) {
+    delta.bytes += record.journal.bytes as i64 - counted as i64;
     let is_needed = record.run.is_some() || record.journal.has_rows();
     state.put(record_row(run), is_needed.then(|| codec::encode(record)));
 }
@@ -117,6 +125,8 @@ fn quoted(text: &str) -> String {
 struct Running<'h, 'a> {
     handling: &'h mut Handling<'a>,
     journal: Journal,
+    /// The journal's size before this change. Unit: bytes.
+    counted: u64,
     run: Run,
 }
 
@@ -124,7 +134,13 @@ impl<'h, 'a> Running<'h, 'a> {
     /// `None` if the entity is no run.
     fn load(handling: &'h mut Handling<'a>) -> Result<Option<Self>, StateError> {
         let Record { journal, run } = record(&handling.subject.position, handling.state)?;
-        Ok(run.map(|run| Self { handling, journal, run }))
+        let counted = journal.bytes;
+        Ok(run.map(|run| Self {
+            handling,
+            journal,
+            counted,
+            run,
+        }))
     }
 
     fn is_open(&self) -> bool {
@@ -272,7 +288,10 @@ impl<'h, 'a> Running<'h, 'a> {
             journal: self.journal,
             run: Some(self.run),
         };
-        store(&self.handling.subject.position, &record, self.handling.state);
+        let Handling {
+            subject, state, delta, ..
+        } = self.handling;
+        store(&subject.position, &record, self.counted, *state, delta);
     }
 }
 
@@ -341,9 +360,10 @@ pub(crate) fn deleted(
 ) -> Result<(), StateError> {
     let mut record = record(&subject.position, state)?;
     let Some(run) = record.run.take() else { return Ok(()) };
+    let counted = record.journal.bytes;
     record.journal.discard();
     record.journal.sweep(&subject.position, context, state, delta);
-    store(&subject.position, &record, state);
+    store(&subject.position, &record, counted, state, delta);
     if run.stage != Stage::Ended {
         announce(subject, delta);
     }
@@ -369,7 +389,7 @@ pub(crate) fn sweep(
 ) -> Result<(), StateError> {
     let mut record = record(run, state)?;
     record.journal.sweep(run, context, state, delta);
-    store(run, &record, state);
+    store(run, &record, record.journal.bytes, state, delta);
     Ok(())
 }
 

@@ -161,8 +161,8 @@ impl Running<'_, '_> {
         if !self.handling.delta.history.is_on {
             return Default::default();
         }
-        let mut words = Vec::from_iter(entries.iter().take(3).map(|entry| TurnEntry::label(&entry.json)));
-        words.extend((entries.len() > 3).then(|| format!("{} more", entries.len() - 3)));
+        let mut words = Vec::from_iter(entries.iter().take(4).map(|entry| TurnEntry::label(&entry.json)));
+        words.extend((entries.len() > 4).then(|| format!("{} more", entries.len() - 4)));
         words.extend((entries.is_empty() || state == TurnState::Closed).then(|| action.to_owned()));
         let listed = Vec::from_iter(entries.iter().take(16).map(|entry| &entry.json[..])).join(&b',');
         (words.join(", "), [br#"{"entries":["#, &listed[..], b"]}"].concat())
