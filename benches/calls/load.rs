@@ -1,4 +1,4 @@
-//! The callers of `benches/calls.py`. Each has one HTTP/1.1 connection, and posts 300 bytes of JSON in a closed loop.
+//! The callers of `benches/calls.py` and `benches/workflows.py`. Each has one HTTP/1.1 connection, and posts 300 bytes of JSON in a closed loop.
 //!
 //! | variable | |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | `LOAD_SECONDS` | calls random keys for this long; 0 calls each key once |
 //! | `LOAD_CA`, `LOAD_TOKEN` | optional: a PEM file, which turns on TLS, and a bearer token |
 //!
-//! It prints one JSON object. Any status other than 200 counts as an error.
+//! It prints one JSON object. Any status other than 200 and 201 counts as an error.
 use std::env::var;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -80,6 +80,7 @@ async fn caller(
     while let Some(key) = next_key() {
         let mut request = hyper::Request::post(load.path.replace("{key}", &format!("k{key:07}")))
             .header("host", &host)
+            .header("prefer", "wait=20")
             .header("content-type", "application/json");
         if let Some(authorization) = &load.authorization {
             request = request.header("authorization", authorization);
@@ -90,7 +91,7 @@ async fn caller(
         let (head, body) = connection.send_request(request.body(body.into())?).await?.into_parts();
         let body = body.collect().await?.to_bytes();
         match head.status.as_u16() {
-            200 => latencies.push(sent.elapsed()),
+            200 | 201 => latencies.push(sent.elapsed()),
             status => errors.push(format!("{status} {}", String::from_utf8_lossy(&body))),
         }
     }

@@ -229,7 +229,7 @@ pub(super) async fn show(env: &Environment, client: &Client, run: &Run, last: u3
         .column("OPERATION", "id", |(_, entry)| entry.text("id").map(String::from))
         .column("WHAT", "what", |(_, entry)| describe(entry).0)
         .column("DETAIL", "detail", |(_, entry)| Cell::or_dash(&cut(&describe(entry).1)))
-        .with(&Vec::from_iter(parsed));
+        .with(Vec::from_iter(parsed));
     env.print_above(&(text + "\n"), &listing)?;
     if status.state == "parked" {
         env.say(&command!(
