@@ -448,7 +448,7 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
         let asks = |line: &str| has(line, &needle) && !line.contains("matches!");
         // The workers of 0.2.0 send `Pull`, and the packages send `SkipTime` through a gateway.
         let is_asked =
-            ["Pull", "SkipTime"].contains(&&*sample.variant) || texts.iter().any(|text| text.lines().any(asks));
+            ["Pull", "SkipTime"].contains(&sample.variant) || texts.iter().any(|text| text.lines().any(asks));
         let role = sample.value.role();
         match role {
             Role::Node => {

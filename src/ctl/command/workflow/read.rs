@@ -224,7 +224,9 @@ pub(super) async fn show(env: &Environment, client: &Client, run: &Run, last: u3
     let listing = Listing::new("isx.workflow.show/1")
         .column("ENTRY", "entry", |(number, _): &(u64, Document<'_>)| *number)
         .column("TIME", "at", |(_, entry)| {
-            entry.field("at").and_then(|at| at.parse().ok()).map(timestamp)
+            // An entry that precedes the start has no time.
+            let at = entry.field("at").and_then(|at| at.parse().ok());
+            at.filter(|&at| at > 0).map(timestamp)
         })
         .column("OPERATION", "id", |(_, entry)| entry.text("id").map(String::from))
         .column("WHAT", "what", |(_, entry)| describe(entry).0)

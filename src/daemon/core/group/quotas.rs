@@ -52,7 +52,10 @@ fn adds_data(change: &Change) -> bool {
         | Change::Patch(_)
         | Change::Send { .. } => true,
         Change::Commit(commit) => !commit.deletes() && !commit.parts().iter().all(adds_nothing),
-        Change::Inbox(write) => matches!(**write, InboxWrite::Call { .. } | InboxWrite::CallWithDeadline { .. }),
+        Change::Inbox(write) => match &**write {
+            InboxWrite::ToRun { action, .. } => action != isx_protocol::workflow::CANCEL,
+            write => matches!(write, InboxWrite::Call { .. } | InboxWrite::CallWithDeadline { .. }),
+        },
         Change::Delete | Change::Tentative(_) | Change::Activity { .. } | Change::Reindex { .. } => false,
     }
 }

@@ -3,6 +3,8 @@ use super::handlers::{App, code, commit, inner};
 use super::*;
 use isx_protocol::inbox::*;
 use isx_protocol::key::RowKind;
+use isx_protocol::operator::Order;
+use isx_protocol::quota::{QuotaChange, is_refusal};
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::workflow::{self, JournalCursor, JournalPage, Then, Turn, TurnEntry, TurnState};
 use serde_json::{Value, json};
@@ -313,6 +315,28 @@ fn a_journal_counts_towards_the_size_of_its_shard() {
     assert_eq!(size(&app), before);
     app.write_run("r", Change::Delete);
     assert_eq!(size(&app), 0);
+}
+
+#[test]
+fn a_full_workflow_takes_no_starts_and_signals_but_lets_runs_end() {
+    let mut app = started();
+    let (service, bytes) = ("profile".to_owned(), Some(1));
+    let order = Order::SetQuota(QuotaChange::Bytes { service, bytes });
+    let id = RequestId(98);
+    assert_eq!(app.cluster.ask(1, Request::Order { order, id }), Response::Asked);
+    app.cluster.run(400);
+    for (key, action, data) in [("new", "start", json!({})), ("r", "signal", json!({"name": "go"}))] {
+        let answer = app.act(key, action, data);
+        assert!(
+            matches!(&answer, Response::Error(error) if is_refusal(error)),
+            "{answer:?}"
+        );
+    }
+    assert_eq!(code(app.act("r", "cancel", json!({}))), None);
+    assert_eq!(
+        app.turn("r", &[step("1")], Then::Cancelled("asked".into())),
+        TurnState::Closed
+    );
 }
 
 #[test]

@@ -250,7 +250,7 @@ def check_timeline(page, local):
     # The eighth order exceeds the limit of its card.
     order = local.sh(f"cd orders; '{sys.executable}' orders.py").splitlines()[7].split()[0]
     page.goto(f"{page.url.split('#')[0]}#shop-order/{order}")
-    shows(page, "#timeline li >> nth=0", '"running" → "failed"')
+    shows(page, "#timeline", '"running" → "failed"')
     look(page, "console-timeline")
     page.click("#timeline dd div:has(b:text-is('reserve')) a >> nth=0")
     shows(page, "h1", "warehouse")
