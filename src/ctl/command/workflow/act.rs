@@ -19,8 +19,8 @@ use isx_protocol::schema::Raw;
 use isx_protocol::workflow::{CANCEL, SIGNAL, START, check_value, message_data};
 
 impl Json {
-    fn read(self, what: &str) -> Result<String, CtlError> {
-        let json = match (self.file, self.data) {
+    pub(super) fn read(&mut self, what: &str) -> Result<String, CtlError> {
+        let json = match (self.file.take(), self.data.take()) {
             (None, None) => Bytes::from_static(b"null"),
             (file, data) => read_document(&Document { file, data })?,
         };
@@ -66,8 +66,8 @@ async fn send(
     }
 }
 
-pub(super) async fn start(env: &Environment, client: &Client, run: &Run, input: Json) -> Ended {
-    let data = message_data(&[("input", &input.read("the input")?)]);
+pub(super) async fn start(env: &Environment, client: &Client, run: &Run, input: &str) -> Ended {
+    let data = message_data(&[("input", input)]);
     let reply = send(env, client, run, (START, data), RequestId::random()).await?;
     let (is_new, dry_run) = (reply["started"] == true, env.global.dry_run);
     let document = json!({
@@ -85,10 +85,10 @@ pub(super) async fn signal(
     env: &Environment,
     client: &Client,
     run: &Run,
-    (name, value): (&str, Json),
+    (name, value): (&str, &str),
     id: Option<RequestId>,
 ) -> Ended {
-    let data = message_data(&[("name", &Raw::text(name).0), ("value", &value.read("the signal")?)]);
+    let data = message_data(&[("name", &Raw::text(name).0), ("value", value)]);
     let (id, dry_run) = (id.unwrap_or_else(RequestId::random), env.global.dry_run);
     let is_early = send(env, client, run, (SIGNAL, data), id).await?["started"] == false;
     let document = json!({

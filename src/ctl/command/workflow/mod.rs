@@ -128,14 +128,20 @@ impl Run {
     }
 }
 
-pub(crate) async fn run(env: &Environment, command: WorkflowCommand) -> Ended {
+pub(crate) async fn run(env: &Environment, mut command: WorkflowCommand) -> Ended {
+    let json = match &mut command {
+        WorkflowCommand::Start { input, .. } => input.read("the input")?,
+        WorkflowCommand::Signal { value, .. } => value.read("the signal")?,
+        _ => String::new(),
+    };
     let client = env.connect().await?;
-    let ended = dispatch(env, &client, command).await;
+    let ended = dispatch(env, &client, command, &json).await;
     client.close().await;
     ended
 }
 
-async fn dispatch(env: &Environment, client: &Client, command: WorkflowCommand) -> Ended {
+/// `json` is the input or the signal's value.
+async fn dispatch(env: &Environment, client: &Client, command: WorkflowCommand, json: &str) -> Ended {
     use WorkflowCommand::*;
     let (Start {
         run: Run { workflow, .. },
@@ -164,13 +170,10 @@ async fn dispatch(env: &Environment, client: &Client, command: WorkflowCommand) 
         return Err(CtlError::new(exit::REFUSED, text).next("isxctl schema list"));
     }
     match command {
-        Start { run, input } => act::start(env, client, &run, input).await,
+        Start { run, .. } => act::start(env, client, &run, json).await,
         Signal {
-            run,
-            name,
-            value,
-            request_id,
-        } => act::signal(env, client, &run, (&name, value), request_id).await,
+            run, name, request_id, ..
+        } => act::signal(env, client, &run, (&name, json), request_id).await,
         Cancel { run, because, force } => act::cancel(env, client, &run, because, force).await,
         Result(run) => read::result(env, client, &run).await,
         Show { run, last } => read::show(env, client, &run, last).await,
