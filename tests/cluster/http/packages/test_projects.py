@@ -45,7 +45,7 @@ def test_the_order_workflow_and_handler_types(local):
         *ending,
         "step authorize failed: card declined",
     ]
-    timed_out = [*beginning, "step authorize", "wait approve", " time by ", *ending, "did not arrive in time"]
+    timed_out = [*beginning, "step authorize", "wait approve", "time, begin void", *ending, "did not arrive in time"]
     for line, story in [(lines[7], declined), (lines[9], timed_out)]:
         timeline = local.sh(f"isxctl entity shop-order history {line.split()[0]} --diff")
         assert re.search(".*".join(story), timeline, re.DOTALL), timeline
