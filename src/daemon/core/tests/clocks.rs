@@ -260,10 +260,22 @@ fn a_timer_is_on_time_after_a_write_that_books_a_long_pause() {
     cluster.run(20);
     let due = cluster.now + Span::secs(6_000);
     cluster.now = cluster.now + Span::secs(5_995);
-    assert!(matches!(
-        cluster.put_for(2 << 8, "d", Span::secs(9_000)),
-        Response::Written(_)
-    ));
+    let write = Input::Asked {
+        session: SessionId(2),
+        tag: 8,
+        timeout_ms: 5_000,
+        principal: Principal {
+            from: None,
+            name: "writer".into(),
+            role: Role::Writer,
+        },
+        request: Request::Write(Write::new("campaign", "d", Change::Put("{}".into()))),
+        bytes: 0,
+    };
+    // The alarm rings while the write is proposed and not applied.
+    cluster
+        .inbox
+        .extend([write, Input::Ticked].map(|input| (NodeId(1), input)));
     cluster.run_until(due + Span::secs(2));
     assert_eq!(cluster.list(1), ["d"]);
 }
