@@ -35,13 +35,7 @@ pub(crate) fn apply(
     let Some(call) = remove(&mut inbox, request, number, state)? else {
         return Ok(());
     };
-    let mut handling = Handling {
-        subject,
-        context,
-        rules,
-        state,
-        delta,
-    };
+    let mut handling = Handling::new(subject, context, rules, state, delta);
     handling.refuse(&call, Code::NotAccepted, reason)?;
     handling.advance(inbox)
 }

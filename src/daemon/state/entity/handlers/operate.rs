@@ -22,14 +22,7 @@ pub(crate) fn apply(
 ) -> Result<(), Stop> {
     let (selection, skipped_by) = match write {
         _ if let Some((action, data)) = write.as_call().filter(|_| workflow::is_workflow(rules)) => {
-            let mut handling = Handling {
-                subject,
-                context,
-                rules,
-                state,
-                delta,
-            };
-            return handling.call_run(request, action, data);
+            return Handling::new(subject, context, rules, state, delta).call_run(request, action, data);
         }
         InboxWrite::Call { handler, data, .. } => {
             return arrival::call(subject, (request, handler, data, None), context, rules, state, delta);
@@ -89,13 +82,7 @@ pub(crate) fn apply(
         let event = events::event(delta.history.request(request), "retry inbox", None);
         recorder::record(subject, event, context, state, delta);
     }
-    let mut handling = Handling {
-        subject,
-        context,
-        rules,
-        state,
-        delta,
-    };
+    let mut handling = Handling::new(subject, context, rules, state, delta);
     let reason = skipped_by.map(|by| format!("skipped by {by}"));
     let reset = |message: &mut InboxMessage| (message.failures, message.is_parked) = (0, false);
     if let Some(mut front) = front {

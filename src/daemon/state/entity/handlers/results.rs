@@ -21,7 +21,7 @@ use isx_protocol::schema::handler::{Handler, Trigger};
 use super::{CALL, Inbox, Kind, Queued, Run, arrival, cancel, row, workflow};
 use crate::entity::document::subject::Subject;
 use crate::entity::messages::message::{Letter, Outgoing, Parked};
-use crate::entity::messages::{inbox, outbox};
+use crate::entity::messages::{outbox, receive};
 use crate::entity::timers::{messages, timer};
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, outcome, refuse};
@@ -61,13 +61,7 @@ pub fn apply(
     if inbox.header.place.max(subject.head.changed_at) > context.change_at {
         return Ok(ResultsReceipt::default());
     }
-    let mut handling = Handling {
-        subject: &mut subject,
-        context,
-        rules,
-        state,
-        delta,
-    };
+    let mut handling = Handling::new(&mut subject, context, rules, state, delta);
     let receipt = handling.commit_all(&mut inbox, version, results)?;
     handling.advance(inbox)?;
     subject.store(state, delta);
@@ -104,7 +98,23 @@ fn draft_sends(commit: &Commit, rules: &dyn Rules, draft: &mut Draft<'_>) -> Res
     outbox::check(rules, draft, state)
 }
 
-impl Handling<'_> {
+impl<'a> Handling<'a> {
+    pub(crate) fn new(
+        subject: &'a mut Subject,
+        context: Context,
+        rules: &'a dyn Rules,
+        state: &'a mut dyn State,
+        delta: &'a mut Delta,
+    ) -> Self {
+        Self {
+            subject,
+            context,
+            rules,
+            state,
+            delta,
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.state.made() > knobs::made_bytes_max() || self.delta.history.is_full(self.context)
     }
@@ -251,7 +261,7 @@ impl Handling<'_> {
                     body,
                     returns: false,
                 };
-                inbox::answer(self.subject, answer, 0, self.context, self.state, self.delta)?;
+                receive::answer(self.subject, answer, 0, self.context, self.state, self.delta)?;
             }
             (Origin::Message { from, .. }, Kind::Asked(token)) => {
                 let reply = Answer::Replied(reply.clone().unwrap_or(Bytes::from_static(b"null")));
@@ -356,7 +366,7 @@ impl Handling<'_> {
             body,
             returns: false,
         };
-        inbox::answer(self.subject, answer, 0, self.context, self.state, self.delta)
+        receive::answer(self.subject, answer, 0, self.context, self.state, self.delta)
     }
 
     /// Stores the outcome, if the message is a client's call.
@@ -491,7 +501,7 @@ impl Handling<'_> {
             // Applying it can queue a callback.
             inbox.store(self.context, self.state, self.delta);
             self.delta.spans.begin_handler(&self.subject.position, &front.message);
-            let is_taken = inbox::take_from(
+            let is_taken = receive::take_from(
                 self.subject,
                 (front.message.origin, letter, arrival::Arrival::Apply),
                 self.context,

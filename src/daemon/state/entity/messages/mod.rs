@@ -5,6 +5,7 @@ pub mod index_updates;
 pub mod message;
 pub mod outbox;
 pub mod pair;
+pub(crate) mod receive;
 pub mod refusals;
 mod tickets;
 pub mod traces;

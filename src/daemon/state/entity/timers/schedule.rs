@@ -15,7 +15,7 @@ use crate::entity::document::subject::Subject;
 use crate::entity::handlers as queue;
 use crate::entity::handlers::arrival::{self, Arrival};
 use crate::entity::messages::message::{Letter, read_row};
-use crate::entity::messages::{inbox, outbox};
+use crate::entity::messages::{outbox, receive};
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::entity::write::effects::Rules;
@@ -341,7 +341,7 @@ pub fn fire(
             _ => false,
         };
         if !is_parked {
-            inbox::take_from(&mut subject, (origin, letter, arrival), context, rules, state, delta)?;
+            receive::take_from(&mut subject, (origin, letter, arrival), context, rules, state, delta)?;
         } else if let Arrival::Refused(error) = &arrival {
             recorder::record_refusal(&subject, (&origin, &letter), &error.text, context, state, delta);
         }

@@ -29,8 +29,8 @@ use self::journal::Journal;
 use super::results::Handling;
 use super::{Inbox, Kind, Queued, row};
 use crate::entity::document::subject::Subject;
-use crate::entity::messages::inbox;
 use crate::entity::messages::message::{Outgoing, read_row};
+use crate::entity::messages::receive;
 use crate::entity::timers::schedule;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Lasts, outcome};
@@ -348,7 +348,7 @@ pub(crate) fn send_answer(
         body: Arc::new(Body::Answer { token, outcome }),
         returns: false,
     };
-    inbox::answer(subject, answer, 0, context, state, delta)
+    receive::answer(subject, answer, 0, context, state, delta)
 }
 
 /// Ends the run of an entity that was deleted or has expired.

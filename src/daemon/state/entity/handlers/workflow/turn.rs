@@ -42,13 +42,7 @@ pub fn apply(
     let mut subject = Subject::load(entity.clone(), rules, state)?;
     // With a later place, the log is being applied again over newer rows.
     let is_current = subject.head.changed_at <= context.change_at && is_workflow(rules);
-    let mut handling = Handling {
-        subject: &mut subject,
-        context,
-        rules,
-        state,
-        delta,
-    };
+    let mut handling = Handling::new(&mut subject, context, rules, state, delta);
     let taken = match Running::load(&mut handling)?.filter(|_| is_current) {
         Some(running) => outcome(running.take(turn))?,
         None => Ok(TurnState::Stale),
