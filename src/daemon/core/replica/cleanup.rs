@@ -138,7 +138,10 @@ impl Replica {
             deleted_before_ms,
             has_history: self.retained().is_some(),
         };
-        let rows = pass.nominate(&self.shard.range.end.0, &criteria, state)?;
+        let mut rows = pass.nominate(&self.shard.range.end.0, &criteria, state)?;
+        if self.history_bytes() > 0 {
+            pass.wasted_bytes += criteria.remove_held_by_history(&mut rows, state)?;
+        }
         if !rows.is_empty() {
             let waiting = Waiting {
                 waiter: Waiter::Own,

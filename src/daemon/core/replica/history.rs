@@ -2,8 +2,8 @@
 use isx_protocol::id::RequestId;
 use isx_protocol::quota::HistoryUsage;
 use isx_state::command::Command;
-use isx_state::history::HistoryCommand;
 use isx_state::history::trim::{Limits, Pass};
+use isx_state::history::{HistoryCommand, HistoryTrim};
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Clock, Time};
 
@@ -13,6 +13,8 @@ use crate::waiting::{Waiter, Waiting};
 
 /// A pass starts when the oldest row is overdue by this fraction of the retention.
 const OVERDUE_FRACTION: u64 = 4;
+/// An idle shard with history logs its time at most this often, and at least every [`INTERVAL_MS_MAX`]. Unit: ms.
+const CLOCK_INTERVAL_MS_MIN: u64 = 60_000;
 
 /// What a shard's service allows beyond the retention that the shard itself stores.
 #[derive(Debug, Clone, Copy)]
@@ -34,20 +36,26 @@ pub(super) struct Trimming {
     last: Option<(u64, u64)>,
     /// When the leader first looked at the history.
     since: Option<Time>,
+    /// A restart loses the time since the last log entry. Without such entries, the rows of an idle shard might never expire.
+    must_log_time: bool,
 }
 
 impl Trimming {
     pub(super) fn is_running(&self) -> bool {
-        self.pass.is_some()
+        self.pass.is_some() || self.must_log_time
     }
 }
 
 impl Replica {
     pub(super) fn plan_trim(&mut self, bounds: HistoryBounds, now: Time) {
         let Some(&history) = self.retained().filter(|history| history.bytes > 0) else {
+            self.cleanup
+                .trimming
+                .iter_mut()
+                .for_each(|trimming| trimming.must_log_time = false);
             return;
         };
-        let (now_ms, is_behind) = (self.clock_now(now).0, self.is_behind_its_term());
+        let ((now_ms, unlogged), is_behind) = (self.clock_now(now), self.is_behind_its_term());
         let trimming = self.cleanup.trimming.get_or_insert_default();
         let shortened_ms = bounds.shortened_ms.filter(|&ms| ms < history.keep_ms);
         let slack_ms = history.keep_ms / OVERDUE_FRACTION;
@@ -60,6 +68,8 @@ impl Replica {
         };
         let left_bytes = trimming.last.map_or(0, |(_, bytes)| bytes);
         let may_have_large_entity = history.bytes > bounds.entity_bytes.max(left_bytes + bounds.entity_bytes / 4);
+        let interval_ms = (slack_ms / 2).clamp(CLOCK_INTERVAL_MS_MIN, INTERVAL_MS_MAX);
+        trimming.must_log_time = unlogged.as_millis() >= interval_ms;
         if trimming.pass.is_none() && !is_behind && (has_old_rows || may_have_large_entity) {
             let limits = Limits {
                 age_ms: shortened_ms.unwrap_or(history.keep_ms),
@@ -82,6 +92,14 @@ impl Replica {
         shard_clock.advance(self.clock_now(clock.now).1.as_millis());
         let (epoch, next_index) = (self.shard.epoch, self.last_index() + 1);
         let trimming = self.cleanup.trimming.get_or_insert_default();
+        if std::mem::take(&mut trimming.must_log_time) {
+            trimming.proposed = next_index;
+            self.propose_history(
+                HistoryCommand::Trim(HistoryTrim::default()),
+                clock.now + PROPOSAL_TIMEOUT,
+            );
+            return Ok(());
+        }
         // After a new setting, an erase or a lost proposal, the pass starts again.
         let Some((mut pass, _)) = (trimming.pass.take()).filter(|&(_, revision)| revision == history.revision) else {
             return Ok(());

@@ -237,6 +237,38 @@ fn rows_expire_and_the_error_says_how_far_history_reaches() {
 }
 
 #[test]
+fn an_idle_shard_logs_its_time_so_that_a_restart_cannot_extend_the_retention() {
+    let mut app = with_history(30 * DAY_MS);
+    app.set("a", 1);
+    for _day in 0..3 {
+        let logged_ms = app.shard().clock.now_ms();
+        app.wait(86_400);
+        assert!(app.shard().clock.now_ms() >= logged_ms + DAY_MS);
+    }
+}
+
+#[test]
+fn a_full_disk_refuses_deletes_until_history_is_off() {
+    let mut app = with_history(DAY_MS);
+    app.set("a", 1);
+    let space = Input::DiskSpace {
+        total_bytes: 1 << 40,
+        free_bytes: 1 << 20,
+        store_bytes: 0,
+    };
+    app.cluster.inbox.push_back((NodeId(1), space));
+    let answer = app.write("a", Change::Delete);
+    assert!(
+        matches!(&answer, Response::Error(error) if error.code == Code::DiskFull && error.text.contains("--keep-history off")),
+        "{answer:?}"
+    );
+    app.keep(None);
+    app.wait(10);
+    assert!(matches!(app.write("a", Change::Delete), Response::Written(_)));
+    assert_eq!(app.history_bytes(), 0);
+}
+
+#[test]
 fn a_wall_clock_that_jumps_ahead_removes_nothing() {
     let mut app = with_history(DAY_MS);
     app.set("a", 1);
@@ -328,6 +360,10 @@ fn a_deleted_entity_is_reclaimed_only_after_its_history() {
     app.order(Order::SetRetention { service, after_ms });
     app.commit("a", json!({"delete": true}));
     app.wait(3_600);
+    app.wait(10);
+    let logged = app.shard().last_index();
+    app.wait(10);
+    assert_eq!(app.shard().last_index(), logged, "it is nominated in vain");
     assert_eq!(app.n_at("a", At::Version(1)), Ok(Some(0)));
     app.wait(2 * 86_400);
     app.wait(10);

@@ -1,4 +1,6 @@
 //! Compares two documents field by field.
+use std::collections::BTreeMap;
+
 use crate::path::Path;
 use crate::schema::document::{Document, same};
 
@@ -24,9 +26,11 @@ pub fn diff(old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<FieldChange> {
 }
 
 fn compare(parent: Option<&Path>, old: &Document<'_>, new: &Document<'_>, changes: &mut Vec<FieldChange>) {
-    let removed = old.fields().filter(|(name, _)| new.field(name).is_none());
+    // `Document::field` searches linearly, and an object can have many thousands of members.
+    let [old_values, new_values] = [old, new].map(|document| BTreeMap::from_iter(document.fields()));
+    let removed = old.fields().filter(|(name, _)| !new_values.contains_key(name));
     for (name, _) in new.fields().chain(removed) {
-        let values = [old.field(name), new.field(name)];
+        let values = [&old_values, &new_values].map(|values| values.get(name).copied());
         if matches!(values, [Some(old), Some(new)] if same(old, new)) {
             continue;
         }

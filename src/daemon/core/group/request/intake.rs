@@ -74,6 +74,14 @@ pub(crate) fn takes_no(
             "the leader's data files were deleted or moved",
         ));
     }
+    if write.change.deletes() && replica.keeps_history() {
+        let service = &write.service;
+        let text = format!(
+            "the leader's disk is nearly full, and a delete would copy the document into the history of {service}; \
+             first run `isxctl service set {service} --keep-history off`"
+        );
+        return Some(WireError::new(Code::DiskFull, text));
+    }
     (sends || !write.change.deletes()).then(|| WireError::new(Code::DiskFull, "the leader's disk is nearly full"))
 }
 

@@ -1,6 +1,7 @@
 //! Applies `Command::Reclaim`: removes expired requests and deleted entities, and raises the shard's floors in their place.
 //!
 //! The leader only nominates rows. Every condition is checked again here, because the entity may have changed since.
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -64,6 +65,25 @@ impl Criteria<'_> {
             && (head.overflow.is_none() || self.has_only_expired(entity, head))
             && head.requests.iter().all(is_settled)
     }
+
+    /// Removes from a nomination the deleted entities that still have history, which can last for months. Returns the size of
+    /// their heads in bytes.
+    pub fn remove_held_by_history(&self, rows: &mut Vec<Bytes>, state: &dyn State) -> Result<usize, StateError> {
+        let mut deleted = BTreeMap::new();
+        for row in &*rows {
+            if let Some((entity, ..)) = split_row_key(row).filter(|(_, kind, _)| *kind == RowKind::Head as u8)
+                && let Some(value) = state.get(row)?
+                && self.is_reclaimable(&entity, &decode_head(row, &value)?)
+            {
+                deleted.insert(entity, (row.clone(), row.len() + value.len()));
+            }
+        }
+        let has_history = are_occupied(&Vec::from_iter(deleted.keys().map(history::row::range_of)), state)?;
+        let held = deleted.into_values().zip(has_history).filter(|(_, is_held)| *is_held);
+        let held = BTreeMap::from_iter(held.map(|(head, _)| head));
+        rows.retain(|row| !held.contains_key(row));
+        Ok(held.values().sum())
+    }
 }
 
 pub fn apply(
@@ -72,7 +92,7 @@ pub fn apply(
     criteria: &Criteria<'_>,
     state: &mut dyn State,
 ) -> Result<Reclaimed, StateError> {
-    let (mut done, mut deleted) = (Reclaimed::default(), std::collections::BTreeMap::new());
+    let (mut done, mut deleted) = (Reclaimed::default(), BTreeMap::new());
     for row in rows {
         let Some((entity, kind, rest)) = split_row_key(row).filter(|(entity, ..)| range.contains(entity)) else {
             continue;
