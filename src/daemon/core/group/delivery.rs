@@ -14,6 +14,7 @@ use isx_protocol::parcel::Parcel;
 use isx_protocol::request::Response;
 use isx_protocol::schema::index;
 use isx_state::command::Command;
+use isx_state::entity::handlers::workflow::is_workflow;
 use isx_state::entity::messages::inbox::{adds_data, adds_work};
 use isx_state::entity::write::effects::Rules;
 use isx_state::limits::PENDING_REQUESTS_MAX;
@@ -87,6 +88,17 @@ impl ShardGroup {
         is_map_current && rules.is_ok_and(|rules| rules.schema().is_some_and(|schema| schema.index(field).is_none()))
     }
 
+    /// Whether the shard's service is a workflow that has reached its quota.
+    fn is_full_workflow(&mut self, shard: ShardId) -> bool {
+        let quotas = self.cluster.quotas.status();
+        let replica = self.shards.replicas.get_mut(&shard);
+        let Some(replica) = replica.filter(|replica| quotas.is_full(replica.shard.range.service())) else {
+            return false;
+        };
+        let rules = self.schemas.rules.judge(replica, self.config.tells_messages);
+        rules.is_ok_and(|rules| is_workflow(&rules))
+    }
+
     /// A batch for entities of a shard that this node is believed to lead.
     pub(crate) fn delivered_here(
         &mut self,
@@ -108,6 +120,7 @@ impl ShardGroup {
             let leads = replica.is_leader() && !stands && replica.blocked().is_none();
             leads && replica.waiting() < PENDING_REQUESTS_MAX
         };
+        let is_for_run = self.is_full_workflow(shard);
         let router = self.router();
         let elsewhere = |to: &Position| router.elsewhere(to, shard);
         let Some(replica) = self.shards.replicas.get(&shard).filter(takes) else {
@@ -120,7 +133,8 @@ impl ShardGroup {
         };
         let is_disk_full = self.cluster.disks.is_refusing();
         let is_over_quota = self.cluster.quotas.status().is_full(replica.shard.range.service());
-        let must_wait = |parcel: &Parcel| (is_disk_full && adds_data(parcel)) || (is_over_quota && adds_work(parcel));
+        let must_wait =
+            |parcel: &Parcel| (is_disk_full && adds_data(parcel)) || (is_over_quota && adds_work(parcel, is_for_run));
         let arrived = deliver::look_at(parcels, replica, &must_wait, &elsewhere, state)?;
         self.shards.note_request(shard, &mut turn!(self, effects));
         if !arrived.receipts.is_empty() {

@@ -407,6 +407,22 @@ fn outcomes_of_reservations_are_kept_or_counted() {
 }
 
 #[test]
+fn an_outcome_is_kept_while_its_refund_is_under_way() {
+    let mut bank = Bank::new();
+    bank.commit("a", reserve(&[10]));
+    bank.commit("a", json!({"confirm": [{"reservation": 1}]}));
+    bank.operate("a", "b", ActivityAction::Park);
+    bank.commit("a", json!({"refund": [{"reservation": 1}]}));
+    let declined = json!({"holder": "campaign/none", "resource": "budget", "amount": 1, "ttlSeconds": 60});
+    bank.commit("a", json!({"reserve": vec![declined; 1_000]}));
+    bank.operate("a", "b", ActivityAction::Unpark);
+    bank.cluster.run(40);
+    let kept = bank.reservations();
+    let first = &kept.items[0];
+    assert_eq!((first.operation.operation, first.refunded, kept.forgotten), (1, 10, 1));
+}
+
+#[test]
 fn only_a_message_with_an_effect_is_reported_as_applied() {
     let mut bank = Bank::new();
     let merge = |to: &str, count| json!({"send": [{"to": vec![format!("campaign/{to}"); count], "action": "merge", "data": {"balance": 0}}]});

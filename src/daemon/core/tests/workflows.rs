@@ -1,12 +1,18 @@
 //! The runs of workflows: fences, events, calls, and the removal of old journals.
-use super::handlers::{App, code, commit, inner};
+use super::handlers::{App, code, commit, done, inner};
 use super::*;
+use crate::replica::Replica;
+use isx_protocol::activity::Body;
 use isx_protocol::inbox::*;
 use isx_protocol::key::RowKind;
 use isx_protocol::operator::Order;
 use isx_protocol::quota::{QuotaChange, is_refusal};
 use isx_protocol::schema::bundle::NewSchema;
+use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::workflow::{self, JournalCursor, JournalPage, Then, Turn, TurnEntry, TurnState};
+use isx_state::apply::{self, Entry, Host, OtherReplicas};
+use isx_state::shard::ShardState;
+use isx_state::sketch::Sketch;
 use serde_json::{Value, json};
 
 const CAMPAIGN: &str = r#"
@@ -16,18 +22,25 @@ handler.add = { attempts = 1 }
 "#;
 const PROFILE: &str = "service = 'profile'\nworkflow = { keep = '1h', signals = ['go'] }";
 
-fn set_workflow(service: &str, text: &str) -> Request {
+/// `profile` as a service with handlers.
+const PLAIN: &str = r#"
+service = "profile"
+fields = { state.type = "string", run.type = "string", started.type = "string", entries.type = "integer" }
+handler.add = { create = true }
+"#;
+
+fn set_workflow(service: &str, text: &str, expected: u64) -> Request {
     let schemas = vec![NewSchema {
         service: service.into(),
         text: text.into(),
-        expected: 0,
+        expected,
     }];
     Request::SetSchemas {
         schemas,
-        allow_breaking: false,
+        allow_breaking: true,
         because: String::new(),
         dry_run: false,
-        id: RequestId(99),
+        id: RequestId(99 + u128::from(expected)),
     }
 }
 
@@ -54,14 +67,26 @@ fn started() -> App {
         })
     });
     let mut app = App::with(cluster, CAMPAIGN);
-    let answer = app.cluster.ask(1, set_workflow("profile", PROFILE));
-    assert!(matches!(answer, Response::Schemas(_)), "{answer:?}");
-    app.cluster.run(200);
+    app.set_profile(PROFILE, 0);
     assert_eq!(code(app.act("r", "start", json!({}))), None);
     app
 }
 
 impl App {
+    fn set_profile(&mut self, text: &str, expected: u64) {
+        let answer = self.cluster.ask(1, set_workflow("profile", text, expected));
+        assert!(matches!(answer, Response::Schemas(_)), "{answer:?}");
+        self.cluster.run(200);
+    }
+
+    fn fill_quota(&mut self) {
+        let (service, bytes) = ("profile".to_owned(), Some(1));
+        let order = Order::SetQuota(QuotaChange::Bytes { service, bytes });
+        let id = RequestId(98);
+        assert_eq!(self.cluster.ask(1, Request::Order { order, id }), Response::Asked);
+        self.cluster.run(400);
+    }
+
     fn write_run(&mut self, key: &str, change: Change) -> Response {
         self.requests += 1;
         let write = Write {
@@ -147,17 +172,140 @@ fn a_signal_that_the_worker_has_not_seen_keeps_the_run_awake() {
     let mut app = started();
     let after = app.journal("r").end;
     app.act("r", "signal", json!({"name": "go"}));
-    let restart = Then::Restart {
-        input: "null".into(),
-        signals: Vec::new(),
-    };
-    for then in [Then::Suspend(None), restart] {
-        assert_eq!(app.turn_after("r", after, &[], then), TurnState::Leased);
-    }
+    assert_eq!(app.turn_after("r", after, &[], Then::Suspend(None)), TurnState::Leased);
     assert_eq!(app.turn("r", &[], Then::Suspend(None)), TurnState::Suspended);
     assert!(!app.journal("r").is_awake);
     app.act("r", "signal", json!({"name": "go"}));
     assert!(app.journal("r").is_awake);
+}
+
+#[test]
+fn a_restart_takes_late_signals_along_and_yields_to_a_cancellation() {
+    let mut app = started();
+    let restart = Then::Restart {
+        input: "null".into(),
+        signals: vec![r#"{"name":"go","value":1}"#.into()],
+    };
+    let after = app.journal("r").end;
+    app.act("r", "signal", json!({"name": "go", "value": 2}));
+    assert_eq!(
+        app.turn_after("r", after, &[step("1")], restart.clone()),
+        TurnState::Closed
+    );
+    let values = app
+        .entries("r")
+        .into_iter()
+        .map(|entry| json!([entry["kind"], entry["value"]]));
+    assert_eq!(
+        Value::from_iter(values),
+        json!([["signal", 1], ["signal", 2], ["start", null]])
+    );
+
+    let after = app.journal("r").end;
+    app.act("r", "cancel", json!({}));
+    assert_eq!(app.turn_after("r", after, &[], restart), TurnState::Leased);
+}
+
+/// Another replica of the store has newer rows of every entity.
+struct SplitOff;
+
+impl OtherReplicas for SplitOff {
+    fn sealed(&self, _: &ShardDescriptor) -> Option<(&ShardState, bool)> {
+        None
+    }
+
+    fn hold(&self, _: &Position) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_turn_that_is_replayed_over_newer_rows_changes_nothing() {
+    fn runs(app: &App) -> (&Replica, &Rows) {
+        let (node, rows, ..) = &app.cluster.nodes[&NodeId(1)];
+        let is_run = |replica: &&Replica| replica.shard.range.contains(&Position::new("profile", "r"));
+        (node.replicas().find(is_run).unwrap(), rows)
+    }
+    let mut app = started();
+    let until = app.journal("r").now_ms + 2_000;
+    let (manifest, applied) = (runs(&app).0.to_manifest(), runs(&app).0.applied());
+    app.turn("r", &[], Then::Suspend(Some(until)));
+    let entry = Entry::decode(&runs(&app).0.log().entry(applied + 1).unwrap().clone().into())
+        .ok()
+        .unwrap();
+    while !app.journal("r").is_awake {
+        app.cluster.run(1);
+    }
+    let (replica, rows) = runs(&app);
+    let host = Host {
+        replica: replica.id,
+        members: &replica.log().conf_state,
+        is_written_off: false,
+        directory: None,
+        rules: &mut Default::default(),
+        accepts_relay: false,
+        others: &SplitOff,
+    };
+    let (mut shard, mut rows) = (ShardState::from_manifest(manifest), Sketch::over(rows));
+    let (applied, _) = apply::apply(&mut shard, &entry, host, &mut rows).ok().unwrap();
+    assert_eq!(applied.answers.len(), 1);
+    assert!(rows.into_changes(&replica.shard.range.row_ranges()).0.is_empty());
+}
+
+#[test]
+fn a_run_sleeps_beside_the_timers_of_an_earlier_schema() {
+    let mut app = started();
+    app.set_profile(PLAIN, 1);
+    let timer = |number| json!({"name": format!("t{number}"), "action": "add", "afterSeconds": 9_000});
+    let timers = commit(json!({"timers": Value::from_iter((0..32).map(timer))}));
+    assert_eq!(code(app.write_run("r", Change::Commit(timers))), None);
+    app.set_profile(PROFILE, 2);
+    let until = app.journal("r").now_ms + 9_000;
+    assert_eq!(app.turn("r", &[], Then::Suspend(Some(until))), TurnState::Suspended);
+    app.check_backup_of("profile");
+}
+
+#[test]
+fn a_run_removes_no_message_of_an_earlier_schema() {
+    let mut app = started();
+    app.turn("r", &[], Then::Suspend(None));
+    app.set_profile(PLAIN, 1);
+    for key in ["r", "new"] {
+        let (handler, data) = ("add".to_owned(), "{}".into());
+        app.write_run(
+            key,
+            InboxWrite::Call {
+                handler,
+                data,
+                wait_ms: 0,
+            }
+            .into(),
+        );
+    }
+    app.set_profile(PROFILE, 2);
+    assert_eq!(code(app.act("new", "start", json!({}))), Some(Code::NotAccepted));
+    app.act("r", "signal", json!({"name": "go"}));
+    app.act("r", "cancel", json!({"force": true}));
+    let (service, key, query) = ("profile".into(), "r".into(), InboxQuery::Show { limit: 9 });
+    let InboxResponse::View(view) = inner(app.cluster.ask(1, Request::Inbox { service, key, query })) else {
+        panic!()
+    };
+    let handlers = Vec::from_iter(view.messages.iter().map(|message| &*message.handler));
+    assert!(
+        handlers[0] == "add" && !handlers.contains(&workflow::HANDLER),
+        "{handlers:?}"
+    );
+}
+
+#[test]
+fn a_delete_removes_a_journal_under_any_schema() {
+    let mut app = started();
+    app.set_profile(PLAIN, 1);
+    let (to, body) = (vec![Position::new("campaign", "a")], Box::new(Body::Delete));
+    assert_eq!(code(app.write_run("r", Change::Send { to, body })), None);
+    assert_eq!(code(app.write_run("r", Change::Delete)), None);
+    app.cluster.run(200);
+    assert_eq!(app.rows_of(&[RowKind::Queued]), 0);
 }
 
 #[test]
@@ -228,6 +376,35 @@ fn every_call_of_a_run_gets_one_answer() {
     let answers = app.answers();
     assert_eq!((&answers["1"], &answers["2"]), (&json!(7), &json!("sold out")));
     assert!(answers["3"].is_string() && answers["4"].is_string(), "{answers}");
+    assert_eq!(app.entries("r").len(), 1 + 2 * calls.len());
+}
+
+#[test]
+fn a_declarative_call_that_waits_in_an_inbox_gets_one_answer() {
+    let mut app = started();
+    let accept = r#"accept = [{ call = "bump", from = "profile", ops = [{ op = "inc", path = "n", value = 100 }] }]"#;
+    app.set_schema(&format!("{CAMPAIGN}{accept}"), 1);
+    let mut calls = Vec::new();
+    for key in ["applied", "cleared"] {
+        app.commit(key, json!({"put": {}}));
+        let to = format!("campaign/{key}");
+        calls.push(call("call", &format!("{key}.add"), &to));
+        calls.push(json!({"kind": "call", "id": key, "to": to, "name": "bump"}));
+    }
+    app.turn("r", &calls, Then::Suspend(None));
+    app.cluster.run(20);
+    assert_eq!((app.queued("applied").len(), app.answers()), (2, json!({})));
+    app.check_backup();
+
+    app.write("cleared", InboxWrite::Clear { by: String::new() }.into());
+    let task = app.task();
+    app.submit(&task, vec![done(json!({"patch": {"n": 1}}))]);
+    app.cluster.run(40);
+    let expected = json!({"applied.add": null, "applied": null, "cleared.add": "skipped by test", "cleared": null});
+    assert_eq!(
+        (app.answers(), app.n("applied"), app.n("cleared")),
+        (expected, 101, 100)
+    );
     assert_eq!(app.entries("r").len(), 1 + 2 * calls.len());
 }
 
@@ -320,11 +497,8 @@ fn a_journal_counts_towards_the_size_of_its_shard() {
 #[test]
 fn a_full_workflow_takes_no_starts_and_signals_but_lets_runs_end() {
     let mut app = started();
-    let (service, bytes) = ("profile".to_owned(), Some(1));
-    let order = Order::SetQuota(QuotaChange::Bytes { service, bytes });
-    let id = RequestId(98);
-    assert_eq!(app.cluster.ask(1, Request::Order { order, id }), Response::Asked);
-    app.cluster.run(400);
+    app.act("child", "start", json!({}));
+    app.fill_quota();
     for (key, action, data) in [("new", "start", json!({})), ("r", "signal", json!({"name": "go"}))] {
         let answer = app.act(key, action, data);
         assert!(
@@ -333,10 +507,13 @@ fn a_full_workflow_takes_no_starts_and_signals_but_lets_runs_end() {
         );
     }
     assert_eq!(code(app.act("r", "cancel", json!({}))), None);
+    let cancel = json!({"kind": "send", "id": "2", "to": "profile/child", "name": "cancel"});
     assert_eq!(
-        app.turn("r", &[step("1")], Then::Cancelled("asked".into())),
+        app.turn("r", &[step("1"), cancel], Then::Cancelled("asked".into())),
         TurnState::Closed
     );
+    app.cluster.run(40);
+    assert_eq!(app.run("child")["cancelling"], true);
 }
 
 #[test]
@@ -358,7 +535,7 @@ fn workflows_need_level_3() {
     let (action, data) = (workflow::START.to_owned(), Bytes::from_static(b"{}"));
     let start = Write::new("campaign", "r", InboxWrite::ToRun { action, data }.into());
     for request in [
-        set_workflow("campaign", "service = 'campaign'\nworkflow = {}"),
+        set_workflow("campaign", "service = 'campaign'\nworkflow = {}", 0),
         Request::Write(start),
     ] {
         let response = cluster.ask(1, request);

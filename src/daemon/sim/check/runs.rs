@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use isx_protocol::workflow::Then;
+use isx_state::entity::handlers::workflow::turn::id_after_restart;
 use serde_json::{Value, json};
 
 use super::{Property, Violation};
+
+/// No simulated run restarts more often.
+const RESTARTS_MAX: usize = 8;
 
 /// Judges what clients and workers have seen of the runs.
 #[derive(Debug, Default)]
@@ -13,8 +17,8 @@ pub struct Runs {
     last_number: u64,
     /// What has been seen of each run, by a description such as "entry 3".
     facts: BTreeMap<(String, String), Value>,
-    /// The run that has each signal.
-    signals: BTreeMap<u64, String>,
+    /// The runs that have each signal, and whether a worker had seen it when it restarted that run.
+    signals: BTreeMap<u64, BTreeMap<String, bool>>,
     counts: [u64; 4],
 }
 
@@ -24,6 +28,13 @@ fn broken(text: String) -> Result<(), Violation> {
 
 fn id_of(entries: &[Value]) -> Option<&str> {
     entries.iter().find(|entry| entry["kind"] == "start")?["run"].as_str()
+}
+
+/// Whether restarts lead from one run to the other.
+fn follows(earlier: &str, later: &str) -> bool {
+    let [earlier, later] = [earlier, later].map(|id| u128::from_str_radix(id, 16).ok());
+    let ids = std::iter::successors(earlier, |&id| Some(id_after_restart(id)));
+    ids.take(RESTARTS_MAX + 1).any(|id| Some(id) == later)
 }
 
 impl Runs {
@@ -75,11 +86,16 @@ impl Runs {
                 self.counts[2] += u64::from(entry["kind"] == "reply" && entry["value"].is_array());
                 self.counts[3] += u64::from(signal.is_some());
             }
-            if let Some(other) = signal
-                .and_then(|number| self.signals.insert(number, run.to_owned()))
-                .filter(|other| other != run)
-            {
-                return broken(format!("{entry} has reached the runs {other} and {run}"));
+            if let Some(number) = signal {
+                let runs = self.signals.entry(number).or_default();
+                *runs.entry(run.to_owned()).or_default() |= matches!(then, Some(Then::Restart { .. }));
+                // A restart takes the signals along that its worker has not seen.
+                let has_moved = |from: &String, to: &String| !runs[from] && follows(from, to);
+                let run = &run.to_owned();
+                let mut others = runs.keys().filter(|other| *other != run);
+                if let Some(other) = others.find(|other| !has_moved(other, run) && !has_moved(run, other)) {
+                    return broken(format!("{entry} has reached the runs {other} and {run}"));
+                }
             }
         }
         let (end, count) = match then {

@@ -73,6 +73,10 @@ impl Applier<'_, '_, '_> {
         if let Change::Inbox(change) = &write.change
             && let Some(turn) = change.as_turn()
         {
+            // A run wakes without a new version, so its rows cannot show that they are newer than this turn.
+            if self.host.others.hold(&position) {
+                return Ok(outcome_unknown(write.id));
+            }
             let rules = self.judge()?;
             let receipt = workflow::turn::apply(position, turn, context, &rules, self.rows, &mut delta)?;
             self.record(delta);

@@ -81,6 +81,15 @@ fn leave_placeholder(inbox: &mut Inbox, number: u64, queued: &Queued, state: &mu
 pub(super) fn timers(inbox: &mut Inbox, state: &mut dyn State) -> Result<(), StateError> {
     let is_it =
         |queued: &Queued| matches!(queued.message.origin, Origin::Timer { .. }) && queued.kind != Kind::Cancelled;
+    remove_all(inbox, is_it, state)
+}
+
+/// Removes the chosen messages without an answer to their senders.
+pub(super) fn remove_all(
+    inbox: &mut Inbox,
+    is_it: impl Fn(&Queued) -> bool,
+    state: &mut dyn State,
+) -> Result<(), StateError> {
     let mut bytes = 0;
     for number in (inbox.header.first..inbox.header.next).take(view::SEARCH_MAX as usize) {
         let Some(queued) = inbox.get(number - inbox.header.first, state)? else {

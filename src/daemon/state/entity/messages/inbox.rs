@@ -94,16 +94,14 @@ pub fn adds_data(parcel: &Parcel) -> bool {
 }
 
 /// Whether a parcel has to wait while its receiver's service is over its quota. Answers, sums and settlements do not: they finish
-/// work that was admitted.
-pub fn adds_work(parcel: &Parcel) -> bool {
+/// work that was admitted. Nor does the cancellation of a run.
+pub fn adds_work(parcel: &Parcel, is_for_run: bool) -> bool {
     let Content::Letters { letters, .. } = &parcel.content else {
         return puts_entry(parcel);
     };
-    let is_new_work = |letter: Letter| {
-        matches!(
-            letter.body,
-            Body::Put { .. } | Body::Merge { .. } | Body::Call { .. } | Body::Ask { .. }
-        )
+    let is_new_work = |letter: Letter| match letter.body {
+        Body::Call { action, .. } | Body::Ask { action, .. } => !is_for_run || action != isx_protocol::workflow::CANCEL,
+        body => matches!(body, Body::Put { .. } | Body::Merge { .. }),
     };
     let mut letters = letters
         .iter()

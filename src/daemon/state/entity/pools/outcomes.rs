@@ -10,6 +10,7 @@ use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::rows::{State, StateError};
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind};
+use isx_protocol::level;
 use isx_protocol::reservation::{OUTCOMES_KEPT, Reservation, Reservations};
 use isx_protocol::tentative::Operation;
 
@@ -48,18 +49,35 @@ pub(crate) fn ended(number: u64, draft: &Draft<'_>) -> Result<Option<Reservation
         .map(Reservation::from))
 }
 
-/// Adds or updates an outcome.
+/// Updates an outcome that is kept.
 pub(crate) fn store(outcome: &Reservation, draft: &mut Draft<'_>) -> Result<(), StateError> {
+    add(outcome, level::BASE, draft)
+}
+
+/// Adds an outcome, and drops an old one if there are too many.
+pub(crate) fn add(outcome: &Reservation, level: u32, draft: &mut Draft<'_>) -> Result<(), StateError> {
     let (mut kept, number) = (kept_numbers(draft)?, outcome.operation.operation);
     if !kept.contains(&number) {
         kept.push(number);
     }
     if kept.len() > OUTCOMES_KEPT {
-        write::<Reservation>(draft, &outcome_rest(kept.remove(0)), None);
+        let candidates = if level >= level::WORKFLOWS { OUTCOMES_KEPT } else { 0 };
+        let oldest = kept.remove(oldest_settled(&kept[..candidates], draft)?.unwrap_or(0));
+        write::<Reservation>(draft, &outcome_rest(oldest), None);
     }
     write(draft, &outcome_rest(number), Some(outcome));
     write(draft, KEPT, Some(&kept));
     Ok(())
+}
+
+/// The index of the first outcome without a refund under way. A run or a callback waits for the answer to such a refund.
+fn oldest_settled(numbers: &[u64], draft: &Draft<'_>) -> Result<Option<usize>, StateError> {
+    for (index, &number) in numbers.iter().enumerate() {
+        if read::<Reservation>(draft, &outcome_rest(number))?.is_none_or(|outcome| outcome.refunding == 0) {
+            return Ok(Some(index));
+        }
+    }
+    Ok(None)
 }
 
 pub(crate) fn forget(number: u64, draft: &mut Draft<'_>) -> Result<(), Stop> {

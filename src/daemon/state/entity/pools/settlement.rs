@@ -133,7 +133,12 @@ pub(crate) fn check_resets(commit: &Commit, rules: &dyn Rules, draft: &mut Draft
     }
 }
 
-pub(crate) fn receive(from: &Position, message: &Settlement, draft: &mut Draft<'_>) -> Result<(), StateError> {
+pub(crate) fn receive(
+    from: &Position,
+    message: &Settlement,
+    level: u32,
+    draft: &mut Draft<'_>,
+) -> Result<(), StateError> {
     match *message {
         Settlement::Confirm { operation, amount } => take(from, operation, Some(amount), draft)?,
         Settlement::Confirmed {
@@ -144,7 +149,7 @@ pub(crate) fn receive(from: &Position, message: &Settlement, draft: &mut Draft<'
             if let Some(ended) = tentative::learn(from, operation, OperationState::Confirmed, 0, "", draft)? {
                 let mut outcome = Reservation::from(ended);
                 (outcome.confirmed, outcome.period) = (amount, period);
-                outcomes::store(&outcome, draft)?;
+                outcomes::add(&outcome, level, draft)?;
             }
         }
         Settlement::Refund {

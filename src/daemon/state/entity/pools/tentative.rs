@@ -253,7 +253,7 @@ pub(crate) fn receive(
             expire(from, *operation, draft)?;
         }
         Body::Confirm { operation } => settlement::take(from, *operation, None, draft)?,
-        Body::Settlement(message) => settlement::receive(from, message, draft)?,
+        Body::Settlement(message) => settlement::receive(from, message, rules.level(), draft)?,
         Body::Cancel { operation } => release(from, *operation, OperationState::Cancelled, draft)?,
         Body::Decided {
             operation,
@@ -264,7 +264,7 @@ pub(crate) fn receive(
             if let Some(ended) = learn(from, *operation, *state, *until_ms, reason, draft)?
                 && (rules.level() >= level::KEPT_OUTCOMES || outcomes::has_rows(draft)?)
             {
-                outcomes::store(&ended.into(), draft)?;
+                outcomes::add(&ended.into(), rules.level(), draft)?;
             }
         }
         _ => return Ok(false),

@@ -91,7 +91,7 @@ pub(crate) fn replace(name: &str, new: Option<Timer>, is_declared: bool, draft: 
     }
     if let Some(timer) = new {
         let pending = || all.iter().filter(|named| named.stage != Stage::Fired).count();
-        if all.len() >= TIMERS_MAX && (draft.level < LASTING_TIMERS || pending() >= TIMERS_MAX) {
+        if all.len() >= TIMERS_MAX && (draft.level < LASTING_TIMERS || pending() >= TIMERS_MAX) && !draft.is_run {
             return refuse(
                 Code::TooLarge,
                 format!("{} already has {TIMERS_MAX} timers", draft.position),

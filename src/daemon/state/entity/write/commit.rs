@@ -66,8 +66,8 @@ impl Subject {
         state: &mut dyn State,
         delta: &mut Delta,
     ) -> Result<Vec<Sent>, StateError> {
-        let deletes = decided.document == Some(None);
-        let has_schema = self.head.schema != SchemaMark::default();
+        let deletes_entity =
+            decided.document == Some(None) && isx_protocol::schema::index::parts(self.position.parts().0).is_none();
         let sends = (decided.sends.iter()).chain(decided.broadcasts.iter().map(|(_, sent)| sent));
         let entry = delta.history.begin(self, &decided.document, sends, state)?;
         if let Some(document) = decided.document {
@@ -129,7 +129,7 @@ impl Subject {
         for (row, value) in decided.rows {
             state.put(row, value);
         }
-        if deletes && isx_protocol::schema::index::parts(self.position.parts().0).is_none() {
+        if deletes_entity {
             schedule::clear(&self.position, state, delta)?;
             if decided.clears_inbox {
                 cancel::timers_of(&self.position, context, state, delta)?;
@@ -154,7 +154,8 @@ impl Subject {
         if let Some(entry) = entry {
             entry.finish(self, &sent, context, state, delta);
         }
-        if deletes && self.level >= isx_protocol::level::WORKFLOWS && has_schema {
+        // The schema does not tell: a run stays a run after its service has stopped being a workflow.
+        if deletes_entity && self.level >= isx_protocol::level::WORKFLOWS {
             workflow::deleted(self, context, state, delta)?;
         }
         Ok(sent)

@@ -51,6 +51,8 @@ pub struct Draft<'a> {
     pub floors: Floors,
     /// A handler's commit may fill the outbox as far as a message may.
     pub(crate) is_handler: bool,
+    /// A run's change cannot be refused, so its one timer may exceed the entity's limit.
+    pub(crate) is_run: bool,
     /// Messages for all children of a relation, to be sent in pages.
     pub(crate) broadcasts: Vec<(String, Outgoing)>,
     /// Tentative operations with other entities, more or fewer.
@@ -110,6 +112,7 @@ impl<'a> Draft<'a> {
             broadcasts: Vec::new(),
             floors: Floors::default(),
             is_handler: false,
+            is_run: false,
             opened: Vec::new(),
             timers: Vec::new(),
             rows: BTreeMap::new(),

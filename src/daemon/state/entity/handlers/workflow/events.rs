@@ -200,6 +200,10 @@ impl Handling<'_> {
         if run.is_none() && head.exists {
             return refuse(Code::NotAccepted, format!("{name} exists, and is not a run"));
         }
+        if run.is_none() && Inbox::load(&self.subject.position, self.state)?.header.front.is_some() {
+            let text = format!("{name} has messages from before its service became a workflow; skip them first");
+            return refuse(Code::NotAccepted, text);
+        }
         if run.as_ref().is_none_or(|run| run.stage == Stage::Pending) && action == CANCEL {
             return refuse(Code::NotFound, format!("{name} has not been started"));
         }

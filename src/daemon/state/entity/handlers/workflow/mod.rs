@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use self::journal::Journal;
 use super::results::Handling;
-use super::{Inbox, Kind, Queued, row};
+use super::{Inbox, Kind, Queued, cancel, row};
 use crate::entity::document::subject::Subject;
 use crate::entity::messages::message::{Outgoing, read_row};
 use crate::entity::messages::receive;
@@ -191,8 +191,11 @@ impl<'h, 'a> Running<'h, 'a> {
     /// Removes the message for a worker, which ends its lease.
     fn suspend(&mut self) -> Result<(), StateError> {
         self.run.stage = Stage::Suspended;
+        let is_own = |queued: &Queued| queued.kind == Kind::Callback && queued.message.handler == HANDLER;
         self.change_inbox(|inbox, front, handling| match front {
-            Some(front) => inbox.pop(&front, handling.state).map(drop),
+            Some(front) if is_own(&front) => inbox.pop(&front, handling.state).map(drop),
+            // The service had handlers for a while, and one of their messages is still ahead.
+            Some(_) => cancel::remove_all(inbox, is_own, handling.state),
             None => Ok(()),
         })
     }
@@ -256,7 +259,7 @@ impl<'h, 'a> Running<'h, 'a> {
             .map(|workflow| workflow.keep_ms);
         let mut draft = subject.draft(*context, 0, *state);
         draft.document = Some(Some(document.clone()));
-        draft.kind = Some(ChangeKind::Put);
+        (draft.kind, draft.is_run) = (Some(ChangeKind::Put), true);
         draft.lasts = keep_ms.filter(|_| !is_open).map_or(Lasts::ForEver, Lasts::For);
         let mut drafted = rules.follow(&mut draft);
         if is_timer_changed {

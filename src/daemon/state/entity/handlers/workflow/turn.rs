@@ -1,6 +1,7 @@
 //! Applies a worker's turn. It counts only if no other worker has written since its cursor, so each step has one recorded result.
 use std::sync::Arc;
 
+use bytes::Bytes;
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
 use isx_protocol::commit::Part;
@@ -9,7 +10,9 @@ use isx_protocol::inbox::{LastError, reason_text};
 use isx_protocol::key::Position;
 use isx_protocol::reservation::Reservation;
 use isx_protocol::schema::Document;
-use isx_protocol::workflow::{HANDLER, JournalCursor, JournalPage, Then, Turn, TurnEntry, TurnReceipt, TurnState};
+use isx_protocol::workflow::{
+    CANCEL, HANDLER, JournalCursor, JournalPage, SIGNAL, Then, Turn, TurnEntry, TurnReceipt, TurnState,
+};
 
 use super::{End, Running, Stage, is_workflow, quoted, record};
 use crate::entity::document::subject::Subject;
@@ -87,6 +90,10 @@ impl Running<'_, '_> {
             Err(why) if !is_last => (&[][..], &Then::Park(why)),
             _ => (&turn.entries[..], &turn.then),
         };
+        let late_signals = match then {
+            Then::Restart { .. } => self.signals_after(turn.after)?,
+            _ => None,
+        };
         let acknowledgements = self.apply_effects(entries)?;
         for entry in entries {
             self.journal
@@ -108,9 +115,8 @@ impl Running<'_, '_> {
                 self.suspend()?;
                 (TurnState::Suspended, "suspend")
             }
-            // The new journal would lack the signals that the worker has not seen.
-            Then::Restart { input, signals } if !has_unseen_events => {
-                self.restart(&String::from_utf8_lossy(input), signals)?;
+            Then::Restart { input, signals } if let Some(late) = &late_signals => {
+                self.restart(&String::from_utf8_lossy(input), signals.iter().chain(late))?;
                 (TurnState::Closed, "restart")
             }
             Then::Continue | Then::Suspend(_) | Then::Restart { .. } => {
@@ -250,7 +256,22 @@ impl Running<'_, '_> {
         })
     }
 
-    fn restart(&mut self, input: &str, signals: &[bytes::Bytes]) -> Result<(), StateError> {
+    /// The signals that a restart takes along, so that a stream of them cannot starve it. `None` if the worker must first read the
+    /// events after its cursor, because they are too many or include a cancellation.
+    fn signals_after(&self, cursor: JournalCursor) -> Result<Option<Vec<Bytes>>, StateError> {
+        let position = &self.handling.subject.position;
+        let mut page = self.journal.page(position, cursor, true, self.handling.state)?;
+        let is_kind = |event: &Bytes, kind: &str| {
+            Document::parse(event).is_ok_and(|event| event.text("kind").is_some_and(|found| found == kind))
+        };
+        if page.has_more || page.entries.iter().any(|event| is_kind(event, CANCEL)) {
+            return Ok(None);
+        }
+        page.entries.retain(|event| is_kind(event, SIGNAL));
+        Ok(Some(page.entries))
+    }
+
+    fn restart<'s>(&mut self, input: &str, signals: impl Iterator<Item = &'s Bytes>) -> Result<(), StateError> {
         self.suspend()?;
         let handling = &mut *self.handling;
         self.journal.discard();
@@ -262,12 +283,13 @@ impl Running<'_, '_> {
         );
         (self.run.written, self.run.seen, self.run.is_cancelling) = (0, JournalCursor::default(), false);
         self.run.waiting.clear();
-        for signal in signals.iter().flat_map(|data| Document::parse(data)) {
+        for signal in signals.flat_map(|data| Document::parse(data)) {
             self.append_signal(&signal);
         }
-        self.begin(
-            twox_hash::XxHash3_128::oneshot(&self.run.id.0.to_be_bytes()),
-            input.trim_ascii(),
-        )
+        self.begin(id_after_restart(self.run.id.0), input.trim_ascii())
     }
+}
+
+pub fn id_after_restart(id: u128) -> u128 {
+    twox_hash::XxHash3_128::oneshot(&id.to_be_bytes())
 }
