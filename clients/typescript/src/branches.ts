@@ -57,6 +57,7 @@ export class Branch {
   cancellation: string | undefined;
   #operations = 0;
   #compensations = 0;
+  #wasCancelled = false;
   #outcome: Outcome | undefined;
   #state: "running" | "stopping" | "ended" = "running";
 
@@ -92,14 +93,20 @@ export class Branch {
     if (reason !== undefined) throw new Cancelled(reason);
   }
 
-  cancel(reason: string): void {
+  /** `cause` has ended another branch. A cancellation that has reached both must not interrupt this one's cleanup. */
+  cancel(reason: string, cause?: unknown): void {
+    if (!(this.#wasCancelled && cause instanceof Cancelled)) this.#interrupt(reason);
+  }
+
+  #interrupt(reason: string, cause?: unknown): void {
+    this.#wasCancelled = true;
     for (const wait of this.waits) {
       const { interrupt } = wait;
       wait.cancellation ??= reason;
       wait.interrupt = undefined;
       interrupt?.(wait.cancellation);
     }
-    for (const child of this.children) if (!child.isShielded) child.cancel(reason);
+    for (const child of this.children) if (!child.isShielded) child.cancel(reason, cause);
   }
 
   return(outcome: Outcome): void {
@@ -118,7 +125,7 @@ export class Branch {
     if (this.#state === "running") {
       if (!(this.#outcome.error instanceof Refuse)) this.promises.check(this.waits.size > 0, this.#unfinishedStep());
       this.#state = "stopping";
-      this.cancel("its branch has ended");
+      this.#interrupt("its branch has ended", this.#outcome.error);
     }
     if (this.hasEnded || this.waits.size + this.children.size > 0) return;
     this.#state = "ended";

@@ -194,17 +194,23 @@ class Driver {
       if (this.shared.isStopping() && this.#attempts.size === 0) return false;
       if (this.#attempts.size === 0 || (await this.#wait(pause))) {
         pause = POLL_MS.first;
+        // A signal may have arrived after the last poll, and before its timeout.
+        if (this.#attempts.size > 0 && (execution.deadline ?? Infinity) <= this.#now()) await this.#poll();
         continue;
       }
       pause = Math.min(2 * pause, POLL_MS.last);
       if (execution.describe() !== this.#waiting) {
         if ((await this.#write({ then: "continue" })) !== "leased") return true;
       } else {
-        await this.#readEvents(0).catch((error: unknown) => {
-          if (!(error instanceof Unavailable)) throw error;
-        });
+        await this.#poll();
       }
     }
+  }
+
+  async #poll(): Promise<void> {
+    await this.#readEvents(0).catch((error: unknown) => {
+      if (!(error instanceof Unavailable)) throw error;
+    });
   }
 
   /** A replay skips the last signals again, because no entry follows them. The run's `waiting` shows that. */

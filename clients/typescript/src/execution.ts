@@ -118,9 +118,12 @@ export class Execution {
 
   get ending(): Ending | undefined {
     if (this.#ending?.then !== "restart") return this.#ending;
-    if (this.cancellation !== undefined) return { then: "cancelled", error: this.cancellation };
     const signals = [...this.#signals].flatMap(([name, values]) => values.map((value) => ({ name, value })));
     return { ...this.#ending, signals };
+  }
+
+  set ending(ending: Ending | undefined) {
+    this.#ending = ending;
   }
 
   /** Takes the journal's next entry. */

@@ -58,7 +58,7 @@ export class Group<T = unknown> {
       if (outcome.error || this.isRace) {
         this.error = outcome.error;
         this.isDecided = true;
-        for (const other of this.running) other.cancel("another branch has ended first");
+        for (const other of this.running) other.cancel("another branch has ended first", outcome.error);
       }
     }
     this.#wait?.resume();
@@ -71,6 +71,8 @@ export async function shielded<T>(parent: Branch, body: () => unknown, compensat
   const branch = group.spawn(0, body);
   branch.isShielded = true;
   branch.isCompensation ||= compensationId !== undefined;
+  await group.wait();
+  if (group.error instanceof Restart) parent.throwIfCancelled();
   await group.join();
   return group.take(0);
 }

@@ -1,5 +1,5 @@
 // Runs a workflow's function, and then its compensations.
-import { type Branch, Restart } from "./branches.js";
+import { type Branch, Restart, Wait } from "./branches.js";
 import { type Ending, Execution, roundTrip } from "./execution.js";
 import { Flow } from "./flow.js";
 import { Group, shielded } from "./groups.js";
@@ -17,15 +17,33 @@ export function execute(program: Program, key: string): Execution {
     const group = new Group(root);
     group.spawn(0, () => program(flow, input)).path = "";
     await group.wait();
-    let ending: Ending;
-    if (group.error instanceof Restart) ending = { then: "restart", input: group.error.input };
-    else if (group.error) ending = await compensate(root, flow, group.error);
-    else ending = { then: "complete", result: resultOf(group.take(0)) };
-    for (const [reservation, to] of execution.held) {
-      execution.record({ id: `r${reservation}`, kind: "release", to }, { reservation });
-    }
+    const error = group.error instanceof Restart ? await restart(execution, root, group.error) : group.error;
+    const ending: Ending = error
+      ? await compensate(root, flow, error)
+      : { then: "complete", result: resultOf(group.take(0)) };
+    releaseAll(execution);
     return ending;
   });
+}
+
+function releaseAll(execution: Execution): void {
+  for (const [reservation, to] of execution.held) {
+    execution.record({ id: `r${reservation}`, kind: "release", to }, { reservation });
+  }
+  execution.held.clear();
+}
+
+/** Offers the restart as the run's end. It returns only if a cancellation arrives before the restart is written. */
+async function restart(execution: Execution, root: Branch, { input }: Restart): Promise<Cancelled> {
+  if (execution.cancellation === undefined) {
+    releaseAll(execution);
+    execution.ending = { then: "restart", input };
+    await new Promise<void>((resolve) => {
+      const wait: Wait = new Wait(root, resolve, () => wait.resume());
+    });
+    execution.ending = undefined;
+  }
+  return new Cancelled(execution.cancellation);
 }
 
 async function compensate(root: Branch, flow: Flow, cause: Refuse): Promise<Ending> {

@@ -7,6 +7,7 @@ ids do not depend on the order in which branches proceed.
 from __future__ import annotations
 
 import contextlib
+import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, TypeAlias, TypeVar
@@ -37,6 +38,7 @@ class Branch:
         self.is_compensation: bool = parent is not None and parent.is_compensation
         self.cancellation: str | None = None
         """The reason of a cancellation that has not been raised in it yet."""
+        self.was_cancelled = False
         self.interrupt: Callable[[], None] | None = None
         """Hurries what it waits for."""
         self.on_end: Callable[[], None] = lambda: None
@@ -58,7 +60,11 @@ class Branch:
             self.cancellation = None
             raise Cancelled(reason)
 
-    def cancel(self, reason: str) -> None:
+    def cancel(self, reason: str, cause: BaseException | None = None) -> None:
+        """`cause` has ended another branch. A cancellation of both must not interrupt this one's cleanup."""
+        if self.was_cancelled and isinstance(cause, Cancelled):
+            return
+        self.was_cancelled = True
         if self.cancellation is None:
             self.cancellation = reason
         if interrupt := self.interrupt:
@@ -66,9 +72,9 @@ class Branch:
             interrupt()
         self.cancel_children(reason)
 
-    def cancel_children(self, reason: str) -> None:
+    def cancel_children(self, reason: str, cause: BaseException | None = None) -> None:
         for child in [child for child in self.children if not child.is_shielded]:
-            child.cancel(reason)
+            child.cancel(reason, cause)
 
     def suspend(self) -> Waiting[None]:
         yield _SUSPEND
@@ -101,7 +107,12 @@ class Branch:
 
 
 def discard(awaitable: object) -> None:
-    """Drops a coroutine or an operation that will never be awaited."""
+    """Drops a coroutine or an operation that will never be awaited, and those that were passed to it."""
+    if inspect.iscoroutine(awaitable) and inspect.getcoroutinestate(awaitable) == inspect.CORO_CREATED:
+        for argument in inspect.getcoroutinelocals(awaitable).values():
+            for item in argument if isinstance(argument, list | tuple) else [argument]:
+                if inspect.isawaitable(item):
+                    discard(item)
     if close := getattr(awaitable, "close", None):
         close()
 
@@ -136,7 +147,7 @@ class Scheduler:
             finally:
                 self.current = None
             branch.has_returned = True
-            branch.cancel_children("its branch has ended")
+            branch.cancel_children("its branch has ended", branch.error)
             branch._end_if_alone()
 
 
@@ -179,7 +190,7 @@ class Group:
             if branch.error is not None or self._is_race:
                 self.error, self.is_decided = branch.error, True
                 for other in list(self.running):
-                    other.cancel("another branch has ended first")
+                    other.cancel("another branch has ended first", branch.error)
         if self._is_awaited:
             self._is_awaited = False
             self.parent.resume()

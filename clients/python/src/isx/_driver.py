@@ -195,14 +195,20 @@ class _Driver:
                 return False
             if not self._attempts or await self._wait(pause):
                 pause = _POLL_SECONDS[0]
+                # A signal may have arrived after the last poll, and before its timeout.
+                if self._attempts and (deadline := execution.deadline) is not None and deadline <= self._now():
+                    await self._poll()
                 continue
             pause = min(2 * pause, _POLL_SECONDS[1])
             if execution.describe() != self._waiting:
                 if await self._write({"then": "continue"}) != "leased":
                     return True
             else:
-                with contextlib.suppress(Unavailable):
-                    await self._read_events(0)
+                await self._poll()
+
+    async def _poll(self) -> None:
+        with contextlib.suppress(Unavailable):
+            await self._read_events(0)
 
     def _advance(self) -> Object | None:
         """Gives the function all news. Returns how the turn ends, or None if the run has steps to run."""

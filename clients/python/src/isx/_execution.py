@@ -284,8 +284,6 @@ class Execution:
                     self.resolve(oldest, outcome)
             case "signal":
                 self.signals.setdefault(entry["name"], deque()).append(entry["value"])
-            case "cancel" if self.ending and self.ending["then"] == "restart":
-                self.ending = {"then": "cancelled", "error": entry["reason"]}
             case "cancel" if self.root:
                 self.cancellation = entry["reason"]
                 self.root.cancel(entry["reason"])

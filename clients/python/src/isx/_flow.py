@@ -47,8 +47,8 @@ class Workflow(Generic[Input, R]):
 class Operation(Generic[T]):
     """It begins when it is awaited, and can be awaited once."""
 
-    def __init__(self, flow: Flow, label: str, body: Callable[[Branch], Waiting[T]]) -> None:
-        self._flow, self._body = flow, body
+    def __init__(self, flow: Flow, label: str, body: Callable[[Branch], Waiting[T]], *parts: Awaitable[Any]) -> None:
+        self._flow, self._body, self._parts = flow, body, parts
         flow._unawaited[self] = label
 
     def __await__(self) -> Waiting[T]:
@@ -58,7 +58,9 @@ class Operation(Generic[T]):
         return self._body(branch)
 
     def close(self) -> None:
-        self._flow._unawaited.pop(self, None)
+        if self._flow._unawaited.pop(self, None) is not None:
+            for part in self._parts:
+                discard(part)
 
 
 class Map(Generic[T]):
@@ -123,7 +125,7 @@ class Flow:
         self.id = execution.run
         """Tells this run from others of the same key."""
         self._unawaited: dict[object, str] = {}
-        """Operations that have not begun, with their labels. That of a compensation is empty."""
+        """Operations that have not begun, with their labels."""
         self._compensations: list[tuple[str, Awaitable[Any]]] = []
 
     def now(self) -> datetime:
@@ -303,7 +305,7 @@ class Flow:
             group = yield from _run_all(parent, branches, is_race=False)
             return [group.results[index] for index in range(len(branches))]
 
-        return Operation(self, "gather", run)
+        return Operation(self, "gather", run, *branches)
 
     def race(self, first: Awaitable[T], *others: Awaitable[T]) -> Operation[tuple[int, T]]:
         """Return the index and the result of the branch that ends first, once the others have been cancelled."""
@@ -311,7 +313,7 @@ class Flow:
         def run(parent: Branch) -> Waiting[tuple[int, T]]:
             return (yield from _run_all(parent, (first, *others), is_race=True)).results.popitem()
 
-        return Operation(self, "race", run)
+        return Operation(self, "race", run, first, *others)
 
     def map(self, function: Callable[[Input], Awaitable[T]], items: Iterable[Input], *, limit: int = 32) -> Map[T]:
         """Run `function(item)` as a branch for each item, `limit` at a time. The results are in the items' order."""
@@ -323,15 +325,13 @@ class Flow:
 
     def shield(self, branch: Awaitable[T]) -> Operation[T]:
         """Run an operation or a coroutine to its end. A cancellation is raised by the next operation instead."""
-        return Operation(self, "shield", lambda parent: _shielded(parent, branch))
+        return Operation(self, "shield", lambda parent: _shielded(parent, branch), branch)
 
     def compensate(self, undo: Awaitable[Any]) -> None:
         """Keep an operation or a coroutine, to run if the run fails or is cancelled. The last one runs first."""
         branch = self._branch()
         if not inspect.isawaitable(undo):
             raise TypeError("flow.compensate takes an operation that is not awaited, such as flow.step(undo, key)")
-        if undo in self._unawaited:
-            self._unawaited[undo] = ""
         self._compensations.append((branch.next_compensation_id(), undo))
 
     def continue_as_new(self, input: object = None) -> NoReturn:
@@ -403,11 +403,11 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
         except ValueError as error:
             raise ValueError(f"the input does not fit the function: {error}") from None
         # As a branch of its own, so that all that it has begun is over before the compensations.
-        result = await Operation(flow, "", lambda root: _as_main(root, workflow.function(flow, *arguments)))
+        try:
+            result = await Operation(flow, "", lambda root: _as_main(root, workflow.function(flow, *arguments)))
+        except Restart as restart:
+            await Operation(flow, "", partial(_restart, execution, ending_of(restart)))
         ending = {"then": "complete", "result": execution.round_trip(result, "the result", workflow.result_type)}
-    except Restart as restart:
-        # The cancellation has arrived while the restart waited for other branches.
-        ending = ending_of(restart if execution.cancellation is None else Cancelled(execution.cancellation))
     except Refuse as error:
         ending = ending_of(error)
         while flow._compensations:
@@ -416,16 +416,29 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
                 await Operation(flow, "", partial(_shielded, awaitable=undo, compensation_id=id))
             except Refuse as failure:
                 ending = {"then": "fail", "error": f"{ending['error']}; a compensation failed: {failure}"}
-    else:
-        if label := next(filter(None, flow._unawaited.values()), None):
-            raise RuntimeError(f"{label} was never awaited")
     finally:
         for _, undo in flow._compensations:
             discard(undo)
-    root = flow._branch()
+    if ending["then"] == "complete" and (label := next(filter(None, flow._unawaited.values()), None)):
+        raise RuntimeError(f"{label} was never awaited")
+    _release_all(execution, flow._branch())
+    return ending
+
+
+def _release_all(execution: Execution, root: Branch) -> None:
     for number, holder in execution.held.items():
         execution.record(Pending(f"r{number}", "release", "", root, holder), {"reservation": number})
-    return ending
+    execution.held.clear()
+
+
+def _restart(execution: Execution, ending: Object, root: Branch) -> Waiting[NoReturn]:
+    """Offers the restart as the run's end. It continues only if a cancellation arrives before that is written."""
+    if execution.cancellation is None:
+        _release_all(execution, root)
+        execution.ending, root.interrupt = ending, root.resume
+        yield from root.suspend()
+        execution.ending = None
+    raise Cancelled(execution.cancellation)
 
 
 def _as_main(root: Branch, coroutine: Awaitable[T]) -> Waiting[T]:
@@ -455,7 +468,11 @@ def _shielded(parent: Branch, awaitable: Awaitable[T], compensation_id: str | No
     branch = group.spawn(0, awaitable)
     branch.is_shielded = True
     branch.is_compensation |= compensation_id is not None
-    yield from group.join()
+    try:
+        yield from group.join()
+    except Restart:
+        parent.raise_if_cancelled()
+        raise
     return cast(T, group.results[0])
 
 

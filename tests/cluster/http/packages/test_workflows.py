@@ -1,6 +1,7 @@
 """Workflows in Python, on the package's own test cluster."""
 
 import asyncio
+import contextlib
 import json
 import subprocess
 import sys
@@ -154,10 +155,57 @@ async def restarting(flow: isx.Flow, place: str):
     async def again():
         flow.continue_as_new(place)
 
+    async def step_and_again():
+        await flow.step(outlast_a_cancellation)
+        await flow.step(do, "a turn whose receipt brings the cancellation")
+        await again()
+
+    flow.compensate(flow.step(do, f"{flow.key} undo"))
     if place == "branch":
         await flow.gather(flow.shield(flow.step(outlast_a_cancellation)), again())
+    elif place == "shield":
+        await flow.shield(step_and_again())
+    elif place == "turn":
+        await flow.signal("go")
+        await again()
     flow.compensate(again())
     raise isx.Refuse("no")
+
+
+@app.workflow
+async def tidy(flow: isx.Flow):
+    async def part(name):
+        try:
+            await flow.signal("never")
+        except isx.Cancelled:
+            for step in range(1 if name == "a" else 2):
+                await flow.step(do, f"{flow.key} {name}{step}")
+            raise
+
+    async def stream():
+        async for _ in flow.map(lambda name: part(name) if name else flow.step(do, ""), ["", "d"]):
+            await flow.signal("never")
+
+    await flow.gather(part("a"), part("b"), flow.sleep(9000), flow.map(part, "c"), stream())
+
+
+@app.workflow
+async def composed(flow: isx.Flow):
+    async def each(*operations):
+        for operation in operations:
+            await operation
+
+    def undo(name):
+        return flow.step(do, f"{flow.key} {name}")
+
+    flow.compensate(flow.gather(undo("a"), flow.shield(undo("b")), each(flow.race(undo("c")))))
+    if flow.key == "composed-fails":
+        raise isx.Refuse("no")
+
+
+@app.workflow
+async def impatient(flow: isx.Flow):
+    return await flow.race(flow.step(block_async), flow.signal("go", timeout=2))
 
 
 def square(number: int) -> int:
@@ -365,14 +413,55 @@ def test_a_restart_keeps_signals_and_changes_keys(test):
 
 
 def test_a_restart_loses_no_cancellation_and_ends_no_compensation(test):
-    started.clear()
-    run = test.client.start(restarting, "b", "branch")
-    assert started.wait(20) and run.cancel("stop")
-    broken.add("restarting")
-    with pytest.raises(isx.RunCancelled, match="stop"):
-        run.result()
+    for place in "branch", "shield", "turn":
+        started.clear()
+        broken.discard("restarting")
+        run = test.client.run(restarting, f"restart-{place}")
+        if place == "turn":
+            # The worker gets all three events at once, so the function has ended before it sees the cancellation.
+            sends = [("start", {"input": place}), ("signal", {"name": "go"}), ("cancel", {"reason": "stop"})]
+            commit = {"put": {}, "send": [{"to": f"restarting/{run.key}", "action": a, "data": d} for a, d in sends]}
+            test.isxctl("entity", "stock", "commit", "sender", "--data", json.dumps(commit))
+            test.settle()
+        else:
+            test.client.start(restarting, run.key, place)
+            assert started.wait(20) and run.cancel("stop")
+            broken.add("restarting")
+        with pytest.raises(isx.RunCancelled, match="stop"):
+            run.result()
+        assert done(f"{run.key} ") == ["undo"]
     with pytest.raises(isx.RunPending, match="a compensation cannot call"):
         test.client.start(restarting, "c", "compensation").result()
+
+
+def test_a_cancellation_interrupts_no_cleanup_of_a_branch(test):
+    run = test.client.start(tidy, "tidy")
+    test.settle()
+    run.cancel()
+    with pytest.raises(isx.RunCancelled):
+        run.result()
+    assert sorted(done("tidy ")) == ["a0", "b0", "b1", "c0", "c1", "d0", "d1"]
+
+
+def test_a_compensation_can_be_composed_of_operations(test):
+    test.client.start(composed, "composed-ends").result()
+    with pytest.raises(isx.RunFailed):
+        test.client.start(composed, "composed-fails").result()
+    assert (done("composed-ends "), sorted(done("composed-fails "))) == ([], ["a", "b", "c"])
+
+
+def test_a_signal_between_the_last_poll_and_its_timeout_is_in_time(test, monkeypatch):
+    monkeypatch.setattr("isx._driver._POLL_SECONDS", (600, 600))
+    started.clear()
+    run = test.client.start(impatient, "impatient")
+    assert started.wait(20)
+    with contextlib.suppress(isx.IsxError):
+        run.signal("go", 7)
+    until(lambda: run.status().state != "running")
+    entries = {entry["kind"]: entry for entry in run.journal()}
+    # On a slow machine the signal may really be late.
+    is_in_time = "signal" in entries and entries["signal"]["at"] < entries["wait"]["until"] - 500
+    assert not is_in_time or run.result() == [1, 7]
 
 
 def test_a_long_journal_is_replayed_and_removed(test):

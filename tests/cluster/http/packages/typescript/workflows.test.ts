@@ -100,6 +100,36 @@ const counter = app.workflow("counter", { input: z.int().default(0) }, async (fl
   }
 });
 
+const restarting = app.workflow("restarting", async (flow) => {
+  flow.compensate(() => flow.step(act, `${flow.key} undo`));
+  const round = async () => {
+    await flow.signal("go");
+    await flow.continueAsNew();
+  };
+  await (flow.key === "shielded" ? flow.shield(round) : round());
+});
+
+const tidy = app.workflow("tidy", async (flow) => {
+  const part = async (name: string) => {
+    try {
+      await flow.signal("never");
+    } catch (error) {
+      for (const step of name === "a" ? [0] : [0, 1]) await flow.step(act, `${flow.key} ${name}${step}`);
+      throw error;
+    }
+  };
+  const stream = async () => {
+    for await (const one of flow.map(["", "d"], (name) => name && part(name))) await flow.signal(`never${one}`);
+  };
+  await flow.all([
+    () => part("a"),
+    () => part("b"),
+    () => flow.sleep({ days: 900 }),
+    () => flow.map(["c"], part),
+    stream,
+  ]);
+});
+
 const square = (number: number) => number * number;
 
 const squares = app.workflow("squares", async (flow, count: number) => {
@@ -167,6 +197,29 @@ test("failures, timeouts and cancellations compensate", async () => {
   assert.deepEqual(done("no"), ["a", "refuse", "undo b", "undo a"]);
   for (const key of ["late", "stop"]) assert.deepEqual(done(key), ["a", "b", "undo b", "undo a"]);
   assert.equal(keysOf("down b").size, 1);
+});
+
+test("a cancellation beside a restart compensates", async () => {
+  const [go, cancel] = [
+    { action: "signal", data: { name: "go" } },
+    { action: "cancel", data: { reason: "stop" } },
+  ];
+  // The worker gets both events at once.
+  for (const [key, events] of Object.entries({ overtaken: [go, cancel], shielded: [cancel, go] })) {
+    const run = await client.start(restarting, key);
+    const send = events.map((event) => ({ to: `restarting/${key}`, ...event }));
+    await isxd.isxctl("entity", "stock", "commit", "sender", "--data", JSON.stringify({ put: {}, send }));
+    await assert.rejects(run.result(), /RunCancelled: .*stop/);
+    assert.deepEqual(done(key), ["undo"]);
+  }
+});
+
+test("a cancellation interrupts no cleanup of a branch", async () => {
+  const run = await client.start(tidy, "tidy");
+  await isxd.settle();
+  await run.cancel();
+  await assert.rejects(run.result(), isx.RunCancelled);
+  assert.deepEqual(done("tidy").sort(), ["a0", "b0", "b1", "c0", "c1", "d0", "d1"]);
 });
 
 test("a compensation that fails parks the run", async () => {
