@@ -44,6 +44,15 @@ fn the_pinned_backup_with_open_sessions_applies_each_message_once() {
 }
 
 #[test]
+fn the_runs_of_the_pinned_backup_continue() {
+    on(
+        &Sandbox::empty(),
+        "a",
+        r#"new_cluster a 1; . "$REPO/tests/compat/backups/format-2-workflows.sh"; check"#,
+    );
+}
+
+#[test]
 fn the_pinned_backup_with_inboxes_and_timers_restores_whole() {
     on(
         &Sandbox::empty(),

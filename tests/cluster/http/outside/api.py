@@ -19,6 +19,7 @@ seconds, *options = sys.argv[1:] or ["80"]
 
 with cluster.running() as local:
     local.apply_schemas()
+    local.sh("""printf '%s\\n' 'service = "trip"' 'workflow.signals = ["approve"]' | isxctl service create trip --schema -""")
     # The key in the document's examples.
     local.sh("""isxctl campaign put c-1 --data '{"name":"spring","budget":100,"profiles":[{"key":"c-1"}]}'""")
     url = local.json("console n1")["links"][0].split("/console")[0]
