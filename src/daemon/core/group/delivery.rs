@@ -10,7 +10,7 @@ use crate::turn::turn;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::Position;
-use isx_protocol::parcel::Parcel;
+use isx_protocol::parcel::{Content, Parcel};
 use isx_protocol::request::Response;
 use isx_protocol::schema::index;
 use isx_state::command::Command;
@@ -133,8 +133,13 @@ impl ShardGroup {
         };
         let is_disk_full = self.cluster.disks.is_refusing();
         let is_over_quota = self.cluster.quotas.status().is_full(replica.shard.range.service());
-        let must_wait =
-            |parcel: &Parcel| (is_disk_full && adds_data(parcel)) || (is_over_quota && adds_work(parcel, is_for_run));
+        // With history, even a cascade stores each document once more.
+        let adds_history =
+            |parcel: &Parcel| replica.keeps_history() && matches!(parcel.content, Content::Letters { .. });
+        let must_wait = |parcel: &Parcel| {
+            (is_disk_full && (adds_data(parcel) || adds_history(parcel)))
+                || (is_over_quota && adds_work(parcel, is_for_run))
+        };
         let arrived = deliver::look_at(parcels, replica, &must_wait, &elsewhere, state)?;
         self.shards.note_request(shard, &mut turn!(self, effects));
         if !arrived.receipts.is_empty() {

@@ -249,14 +249,32 @@ fn an_idle_shard_logs_its_time_so_that_a_restart_cannot_extend_the_retention() {
 
 #[test]
 fn a_full_disk_refuses_deletes_until_history_is_off() {
-    let mut app = with_history(DAY_MS);
+    let mut app = App::with(
+        Cluster::with(1, true),
+        &SCHEMA.replace("accept = [", "accept = [{ on = 'delete', from = 'campaign' }, "),
+    );
+    app.keep(Some(HistoryLimit::new(DAY_MS, None)));
     app.set("a", 1);
+    app.set("child", 1);
+    app.set("parent", 1);
+    // The freeze delays the message until the disk is full.
+    app.cluster.split_position(Position::new("campaign", "m"), 1);
+    app.cluster.run(200);
+    let (shard, for_ms, id) = (ShardId(1), 5_000, RequestId(50));
+    app.cluster.ask(1, Request::HoldShard { shard, for_ms, id });
+    app.commit(
+        "parent",
+        json!({"send": [{"to": "campaign/child", "action": "delete"}]}),
+    );
     let space = Input::DiskSpace {
         total_bytes: 1 << 40,
         free_bytes: 1 << 20,
         store_bytes: 0,
     };
     app.cluster.inbox.push_back((NodeId(1), space));
+    app.wait(10);
+    app.wait(10);
+    assert!(app.get("child").is_some());
     let answer = app.write("a", Change::Delete);
     assert!(
         matches!(&answer, Response::Error(error) if error.code == Code::DiskFull && error.text.contains("--keep-history off")),
@@ -265,7 +283,8 @@ fn a_full_disk_refuses_deletes_until_history_is_off() {
     app.keep(None);
     app.wait(10);
     assert!(matches!(app.write("a", Change::Delete), Response::Written(_)));
-    assert_eq!(app.history_bytes(), 0);
+    app.wait(10);
+    assert_eq!((app.get("child"), app.history_bytes()), (None, 0));
 }
 
 #[test]
