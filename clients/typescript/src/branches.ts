@@ -93,20 +93,21 @@ export class Branch {
     if (reason !== undefined) throw new Cancelled(reason);
   }
 
-  /** `cause` has ended another branch. A cancellation that has reached both must not interrupt this one's cleanup. */
-  cancel(reason: string, cause?: unknown): void {
-    if (!(this.#wasCancelled && cause instanceof Cancelled)) this.#interrupt(reason);
+  /** `ended` is the branch whose end causes this. If both were cancelled, this one's cleanup continues. */
+  cancel(reason: string, ended?: Branch): void {
+    if (this.#wasCancelled && ended && ended.#wasCancelled) return;
+    this.#wasCancelled = true;
+    this.#interrupt(reason);
   }
 
-  #interrupt(reason: string, cause?: unknown): void {
-    this.#wasCancelled = true;
+  #interrupt(reason: string, ended?: Branch): void {
     for (const wait of this.waits) {
       const { interrupt } = wait;
       wait.cancellation ??= reason;
       wait.interrupt = undefined;
       interrupt?.(wait.cancellation);
     }
-    for (const child of this.children) if (!child.isShielded) child.cancel(reason, cause);
+    for (const child of this.children) if (!child.isShielded) child.cancel(reason, ended);
   }
 
   return(outcome: Outcome): void {
@@ -125,7 +126,7 @@ export class Branch {
     if (this.#state === "running") {
       if (!(this.#outcome.error instanceof Refuse)) this.promises.check(this.waits.size > 0, this.#unfinishedStep());
       this.#state = "stopping";
-      this.#interrupt("its branch has ended", this.#outcome.error);
+      this.#interrupt("its branch has ended", this);
     }
     if (this.hasEnded || this.waits.size + this.children.size > 0) return;
     this.#state = "ended";

@@ -282,7 +282,9 @@ class Driver {
       let bytes = 0;
       const end = output.findIndex((entry, at) => (bytes += Buffer.byteLength(entry)) > TURN_BYTES || at === MAX_ITEMS);
       const entries = output.splice(0, end < 0 ? Infinity : Math.max(1, end));
-      const members = output.length === 0 ? last : { then: "continue" };
+      // An earlier turn's receipt may have brought events that the function must see first.
+      const isOutdated = ["suspend", "restart"].includes(last.then) && this.#execution.hasEvents;
+      const members = output.length === 0 && !isOutdated ? last : { then: "continue" };
       const head = stringify({ entity: this.task.entity, after: this.#cursor, waiting, ...members }).slice(0, -1);
       const { state, events } = await this.#send(`${head},"entries":[${entries.join()}]}`);
       if (state === "stale") throw new Stale();

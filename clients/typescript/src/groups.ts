@@ -58,7 +58,7 @@ export class Group<T = unknown> {
       if (outcome.error || this.isRace) {
         this.error = outcome.error;
         this.isDecided = true;
-        for (const other of this.running) other.cancel("another branch has ended first", outcome.error);
+        for (const other of this.running) other.cancel("another branch has ended first", branch);
       }
     }
     this.#wait?.resume();

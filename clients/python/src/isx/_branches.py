@@ -60,9 +60,9 @@ class Branch:
             self.cancellation = None
             raise Cancelled(reason)
 
-    def cancel(self, reason: str, cause: BaseException | None = None) -> None:
-        """`cause` has ended another branch. A cancellation of both must not interrupt this one's cleanup."""
-        if self.was_cancelled and isinstance(cause, Cancelled):
+    def cancel(self, reason: str, ended: Branch | None = None) -> None:
+        """`ended` is the branch whose end causes this. If both were cancelled, this one's cleanup continues."""
+        if self.was_cancelled and ended and ended.was_cancelled:
             return
         self.was_cancelled = True
         if self.cancellation is None:
@@ -72,9 +72,9 @@ class Branch:
             interrupt()
         self.cancel_children(reason)
 
-    def cancel_children(self, reason: str, cause: BaseException | None = None) -> None:
+    def cancel_children(self, reason: str, ended: Branch | None = None) -> None:
         for child in [child for child in self.children if not child.is_shielded]:
-            child.cancel(reason, cause)
+            child.cancel(reason, ended)
 
     def suspend(self) -> Waiting[None]:
         yield _SUSPEND
@@ -108,13 +108,16 @@ class Branch:
 
 def discard(awaitable: object) -> None:
     """Drops a coroutine or an operation that will never be awaited, and those that were passed to it."""
+    arguments = []
     if inspect.iscoroutine(awaitable) and inspect.getcoroutinestate(awaitable) == inspect.CORO_CREATED:
-        for argument in inspect.getcoroutinelocals(awaitable).values():
-            for item in argument if isinstance(argument, list | tuple) else [argument]:
-                if inspect.isawaitable(item):
-                    discard(item)
+        captured = awaitable.cr_code.co_freevars
+        arguments = [value for name, value in inspect.getcoroutinelocals(awaitable).items() if name not in captured]
     if close := getattr(awaitable, "close", None):
         close()
+    for argument in arguments:
+        for item in argument if isinstance(argument, list | tuple) else [argument]:
+            if inspect.isawaitable(item):
+                discard(item)
 
 
 class Scheduler:
@@ -147,7 +150,7 @@ class Scheduler:
             finally:
                 self.current = None
             branch.has_returned = True
-            branch.cancel_children("its branch has ended", branch.error)
+            branch.cancel_children("its branch has ended", branch)
             branch._end_if_alone()
 
 
@@ -190,7 +193,7 @@ class Group:
             if branch.error is not None or self._is_race:
                 self.error, self.is_decided = branch.error, True
                 for other in list(self.running):
-                    other.cancel("another branch has ended first", branch.error)
+                    other.cancel("another branch has ended first", branch)
         if self._is_awaited:
             self._is_awaited = False
             self.parent.resume()

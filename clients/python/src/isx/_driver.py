@@ -316,6 +316,9 @@ class _Driver:
             while count < min(len(output), _TURN_ENTRIES) and (not count or size + len(output[count]) <= _TURN_BYTES):
                 count, size = count + 1, size + len(output[count])
             members = {"entity": self._task.entity, "after": self._cursor, "waiting": _text(self._waiting)}
+            if then["then"] in ("suspend", "restart") and self._execution.has_events:
+                # An earlier turn's receipt has brought events that the function must see first.
+                then = {"then": "continue"}
             head = dumps(members | (then if count == len(output) else {"then": "continue"})).encode()
             receipt = await self._send(b'%s,"entries":[%s]}' % (head[:-1], b",".join(output[:count])))
             del output[:count]

@@ -186,7 +186,19 @@ async def tidy(flow: isx.Flow):
         async for _ in flow.map(lambda name: part(name) if name else flow.step(do, ""), ["", "d"]):
             await flow.signal("never")
 
-    await flow.gather(part("a"), part("b"), flow.sleep(9000), flow.map(part, "c"), stream())
+    racing = flow.race(flow.shield(flow.signal("late")), part("e"))
+    await flow.gather(part("a"), part("b"), flow.sleep(9000), flow.map(part, "c"), stream(), racing)
+
+
+@app.workflow
+async def chatty(flow: isx.Flow, is_first: bool):
+    if not is_first:
+        return await flow.signal("go", timeout=60)
+    await flow.step(outlast_a_cancellation)
+    # These fill more than one turn.
+    for _ in range(1_001):
+        await flow.send("stock", "chatty", "merge", {})
+    flow.continue_as_new(False)
 
 
 @app.workflow
@@ -194,11 +206,13 @@ async def composed(flow: isx.Flow):
     async def each(*operations):
         for operation in operations:
             await operation
+        return len(parts)
 
     def undo(name):
         return flow.step(do, f"{flow.key} {name}")
 
-    flow.compensate(flow.gather(undo("a"), flow.shield(undo("b")), each(flow.race(undo("c")))))
+    parts = [undo("a"), flow.shield(undo("b")), each(flow.race(undo("c")))]
+    flow.compensate(flow.gather(*parts))
     if flow.key == "composed-fails":
         raise isx.Refuse("no")
 
@@ -437,10 +451,22 @@ def test_a_restart_loses_no_cancellation_and_ends_no_compensation(test):
 def test_a_cancellation_interrupts_no_cleanup_of_a_branch(test):
     run = test.client.start(tidy, "tidy")
     test.settle()
-    run.cancel()
+    sends = [{"to": "tidy/tidy", "action": "cancel"}, {"to": "tidy/tidy", "action": "signal", "data": {"name": "late"}}]
+    test.isxctl("entity", "stock", "commit", "sender", "--data", json.dumps({"put": {}, "send": sends}))
     with pytest.raises(isx.RunCancelled):
         run.result()
-    assert sorted(done("tidy ")) == ["a0", "b0", "b1", "c0", "c1", "d0", "d1"]
+    assert sorted(done("tidy ")) == ["a0", "b0", "b1", "c0", "c1", "d0", "d1", "e0", "e1"]
+
+
+def test_a_restart_in_several_turns_keeps_a_signal(test, monkeypatch):
+    monkeypatch.setattr("isx._driver._POLL_SECONDS", (600, 600))
+    started.clear()
+    broken.discard("restarting")
+    run = test.client.start(chatty, "chatty", True)
+    assert started.wait(20)
+    run.signal("go", 7)
+    broken.add("restarting")
+    assert run.result() == 7
 
 
 def test_a_compensation_can_be_composed_of_operations(test):

@@ -127,7 +127,18 @@ const tidy = app.workflow("tidy", async (flow) => {
     () => flow.sleep({ days: 900 }),
     () => flow.map(["c"], part),
     stream,
+    () => flow.race([() => flow.shield(() => flow.signal("late")), () => part("e")]),
   ]);
+});
+
+const chatty = app.workflow("chatty", async (flow, isFirst: boolean): Promise<unknown> => {
+  if (!isFirst) return flow.signal("go", { timeout: { minutes: 1 } });
+  // The step ends before the worker's next poll, so the first of the following turns brings the signal.
+  await flow.step(async function signal() {
+    await client.run("chatty", flow.key).signal("go", 7);
+  });
+  for (let count = 0; count <= 1000; count++) await flow.send("stock", "chatty", "merge", {});
+  return flow.continueAsNew(false);
 });
 
 const square = (number: number) => number * number;
@@ -217,9 +228,17 @@ test("a cancellation beside a restart compensates", async () => {
 test("a cancellation interrupts no cleanup of a branch", async () => {
   const run = await client.start(tidy, "tidy");
   await isxd.settle();
-  await run.cancel();
+  const send = [{ action: "cancel" }, { action: "signal", data: { name: "late" } }].map((one) => ({
+    to: "tidy/tidy",
+    ...one,
+  }));
+  await isxd.isxctl("entity", "stock", "commit", "sender", "--data", JSON.stringify({ put: {}, send }));
   await assert.rejects(run.result(), isx.RunCancelled);
-  assert.deepEqual(done("tidy").sort(), ["a0", "b0", "b1", "c0", "c1", "d0", "d1"]);
+  assert.deepEqual(done("tidy").sort(), ["a0", "b0", "b1", "c0", "c1", "d0", "d1", "e0", "e1"]);
+});
+
+test("a restart in several turns keeps a signal", async () => {
+  assert.equal(await (await client.start(chatty, "chatty", true)).result(), 7);
 });
 
 test("a compensation that fails parks the run", async () => {
