@@ -152,7 +152,8 @@ const squares = app.workflow("squares", async (flow, count: number) => {
   return total;
 });
 
-const billing = app.workflow("billing", async (flow) => {
+// It ends on the first of a month, so the test may look for its result a month later.
+const billing = app.workflow("billing", { keep: { days: 60 } }, async (flow) => {
   const [due, months] = [flow.now(), [] as number[]];
   due.setUTCDate(1);
   while (months.length < 12) {
