@@ -245,6 +245,10 @@ merges_beside_pools_and_children() {
     says 'would reset pools.*.cash. \(1 entity\)' isxctl entity fund import older.jsonl --dry-run
     says 'has reset pools' isxctl entity fund import older.jsonl -q
     says '"warnings": \[\]' isxctl entity fund import older.jsonl -o json
+    lines 'service = "spread"' 'fields.cash.type = "integer"' '[pool.cash]' | create spread --schema - --key-order hashed
+    isxctl entity spread import older.jsonl
+    says '"warnings": \[\]' isxctl entity spread import older.jsonl -o json
+    sed 's/60/50/' older.jsonl | says 'has reset pools' isxctl entity spread import -
 
     cp "$REPO"/examples/schemas/*.toml .
     create advertiser; isxctl schema apply -f advertiser.toml -f campaign.toml -f profile.toml --allow-breaking

@@ -11,7 +11,7 @@ use super::affected::{self, Losses};
 use super::children::{self, Child, StoredChildren};
 use isx_client::{Client, ClientError};
 use isx_formats::Entity;
-use isx_protocol::commit::Commit;
+use isx_protocol::commit::{Commit, Part};
 use isx_protocol::error::{Code, Proof, without_claims};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::Position;
@@ -34,10 +34,9 @@ pub(super) struct Put {
     pub(super) is_repeat: bool,
     document: Bytes,
     expires_ms: Option<u64>,
-    /// The amounts that replace those of an existing entity's pools.
+    /// The record's amounts of the declared pools.
     confirmed: BTreeMap<String, i64>,
-    /// For a merge, the change for an entity that exists. It keeps the sums of the pools, which may have grown since an export.
-    update: Option<Change>,
+    merges: bool,
     /// The affected paths if the entity existed before the write. `None` until that is known. Its document is not kept, because
     /// only the file's records count against the memory budget.
     before: Option<Option<Losses>>,
@@ -89,27 +88,52 @@ impl Put {
         let (expires_ms, mut confirmed) = (entity.expires_ms, entity.confirmed);
         // Sums of pools that the service does not declare have no meaning there.
         confirmed.retain(|name, _| pools.is_none_or(|pools| pools.iter().any(|pool| pool.field == *name)));
-        let write = Write::new(service, &key, change(document.clone(), expires_ms, &confirmed, merges));
-        write.check().map_err(|error| without_claims(error.to_string()))?;
-        Ok(Self {
-            write,
+        let mut put = Self {
+            write: Write::new(service, &key, Change::Put(Bytes::new())),
             parents,
             is_repeat: false,
-            update: merges.then(|| change(document.clone(), expires_ms, &BTreeMap::new(), true)),
             document,
             expires_ms,
-            confirmed: if merges { BTreeMap::new() } else { confirmed },
+            confirmed,
+            merges,
             before: None,
             of_children: None,
             has_children: false,
-        })
+        };
+        put.write.change = put.change(|_| false);
+        put.write.check().map_err(|error| without_claims(error.to_string()))?;
+        Ok(put)
+    }
+
+    /// Resets each of the record's pools that is not kept. If one is kept, the entity must still exist, or its amount would be lost.
+    fn change(&self, is_kept: impl Fn(&str) -> bool) -> Change {
+        let (kept, reset): (Vec<_>, Vec<_>) = self.confirmed.iter().partition(|(pool, _)| is_kept(pool));
+        let mut commit = (reset.into_iter()).fold(Commit::new(), |commit, (pool, &sum)| commit.reset(pool, sum));
+        if !kept.is_empty() {
+            commit = commit.if_exists();
+        }
+        let document = self.document.clone();
+        if self.merges {
+            let commit = commit.initial(Bytes::from_static(b"{}")).patch(document);
+            return Change::Commit(self.expires_ms.into_iter().fold(commit, Commit::expire_at_ms));
+        }
+        match (commit.parts().is_empty(), self.expires_ms) {
+            (true, Some(ends_ms)) => Change::PutUntil { document, ends_ms },
+            (true, None) => Change::Put(document),
+            (false, Some(ends_ms)) => Change::Commit(commit.put(document).expire_at_ms(ends_ms)),
+            (false, None) => Change::Commit(commit.put(document)),
+        }
+    }
+
+    fn requires_existence(&self) -> bool {
+        matches!(&self.write.change, Change::Commit(commit) if commit.parts().contains(&Part::IfExists))
     }
 
     fn losses(&self, old: &Stored, schema: Option<&Schema>) -> Losses {
         Losses {
-            removed: match self.update {
-                Some(_) => Vec::new(),
-                None => affected::removed(
+            removed: match self.merges {
+                true => Vec::new(),
+                false => affected::removed(
                     &old.document,
                     &self.document,
                     old.expires_ms.is_some() && self.expires_ms.is_none(),
@@ -123,20 +147,6 @@ impl Put {
 
     pub(super) fn children<'s>(&self, schema: Option<&'s Schema>) -> Vec<Child<'s>> {
         schema.map_or_else(Vec::new, |schema| children::carried(&self.document, schema))
-    }
-}
-
-fn change(document: Bytes, expires_ms: Option<u64>, confirmed: &BTreeMap<String, i64>, merges: bool) -> Change {
-    let commit = (confirmed.iter()).fold(Commit::new(), |commit, (pool, &sum)| commit.reset(pool, sum));
-    if merges {
-        let commit = commit.initial(Bytes::from_static(b"{}")).patch(document);
-        return Change::Commit(expires_ms.into_iter().fold(commit, Commit::expire_at_ms));
-    }
-    match (commit.parts().is_empty(), expires_ms) {
-        (true, Some(ends_ms)) => Change::PutUntil { document, ends_ms },
-        (true, None) => Change::Put(document),
-        (false, Some(ends_ms)) => Change::Commit(commit.put(document).expire_at_ms(ends_ms)),
-        (false, None) => Change::Commit(commit.put(document)),
     }
 }
 
@@ -198,9 +208,12 @@ impl Writer {
                 Ok(outcome) => return outcome,
                 Err(error) => error,
             };
-            if put.write.condition == Condition::IfAbsent && error.wire().is_some_and(|wire| wire.code == Code::Exists)
+            // The entity exists unexpectedly, or was deleted after it was read.
+            if (error.wire()).is_some_and(|wire| matches!(wire.code, Code::Exists | Code::VersionConflict))
+                && (put.write.condition == Condition::IfAbsent || put.requires_existence())
             {
-                // The entity remembers this refusal, so the write without the condition needs another id.
+                put.write.change = put.change(|_| false);
+                // The entity remembers this refusal, so the next write needs another id.
                 (put.write.id, put.write.condition, put.before, was_unknown) =
                     (RequestId::random(), Condition::Always, None, false);
                 self.expects_new.store(false, Ordering::Relaxed);
@@ -255,12 +268,13 @@ impl Writer {
         if put.before.is_none() {
             let found = self.client.get(&put.write.service, &put.write.key).await?;
             self.expects_new.store(found.is_none(), Ordering::Relaxed);
-            if let (Some(_), Some(update)) = (&found, &put.update) {
-                put.write.change.clone_from(update);
-            }
             let mut losses = found.map(|old| put.losses(&old, self.schema.as_ref()));
             if let Some(losses) = losses.as_mut().filter(|_| !put.confirmed.is_empty()) {
-                losses.reset = Box::pin(self.limit_resets(put)).await?;
+                match put.merges {
+                    // The amounts may have grown since the export.
+                    true => put.write.change = put.change(|_| true),
+                    false => losses.reset = Box::pin(self.limit_resets(put)).await?,
+                }
             }
             put.before = Some(losses);
         }
@@ -299,15 +313,15 @@ impl Writer {
                 asked: "ledger",
             });
         };
-        let mut reset = Vec::new();
+        let (mut kept, mut reset) = (HashSet::new(), Vec::new());
         for pool in page.pools {
             match put.confirmed.get(&pool.resource) {
-                Some(&sum) if sum == pool.confirmed => _ = put.confirmed.remove(&pool.resource),
+                Some(&sum) if sum == pool.confirmed => _ = kept.insert(pool.resource),
                 Some(_) if pool.confirmed > 0 => reset.push(pool.resource),
                 _ => {}
             }
         }
-        put.write.change = change(put.document.clone(), put.expires_ms, &put.confirmed, false);
+        put.write.change = put.change(|pool| kept.contains(pool));
         Ok(reset)
     }
 
@@ -334,6 +348,19 @@ impl Writer {
 mod tests {
     use super::*;
     use isx_protocol::error::Class;
+
+    #[test]
+    fn a_write_that_keeps_a_pool_cannot_create_its_entity() {
+        for merges in [false, true] {
+            let mut entity = Entity::default();
+            (entity.key, entity.document) = ("f".to_owned(), "{}".to_owned());
+            entity.confirmed.insert("cash".to_owned(), 60);
+            let mut put = Put::new("fund", entity, merges, None, None).unwrap();
+            assert!(!put.requires_existence());
+            put.write.change = put.change(|pool| pool == "cash");
+            assert!(put.requires_existence());
+        }
+    }
 
     /// A refusal that the content of a line or its entity alone earns never ends an import; what every line would meet always does.
     #[test]
