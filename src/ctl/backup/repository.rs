@@ -497,6 +497,8 @@ impl<'a> Upload<'a> {
         lock.check()?;
         let path = manifest_path(&manifest.id);
         self.put(&path, self.repository.seal.close(&path, &json::line(manifest)))
-            .await
+            .await?;
+        // The whole backup may have gone into a mount point.
+        self.repository.check_mounted().await
     }
 }

@@ -87,6 +87,22 @@ async fn a_newer_format_asks_for_an_upgrade() {
 }
 
 #[tokio::test]
+async fn a_backup_fails_if_its_volume_is_unmounted() {
+    let dir = TempDir::new().unwrap();
+    let repository = open(&dir, None).await.unwrap();
+    let manifest = Manifest {
+        id: new_id(0, 0, None),
+        ..Manifest::default()
+    };
+    let finished = Lock::during(&repository, Purpose::Backup, async |lock| {
+        std::fs::rename(dir.path().join("b"), dir.path().join("volume")).unwrap();
+        std::fs::create_dir(dir.path().join("b")).unwrap();
+        Upload::begin(&repository).await?.finish(&manifest, lock).await
+    });
+    assert!(finished.await.unwrap_err().message.contains("is the volume mounted?"));
+}
+
+#[tokio::test]
 async fn backups_and_pruning_exclude_each_other_until_a_lock_is_stale() {
     use Purpose::{Backup, Prune};
     let dir = TempDir::new().unwrap();

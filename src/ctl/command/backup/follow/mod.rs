@@ -315,8 +315,10 @@ impl Follower<'_> {
             }
             // The round may have gone into the mount point.
             self.wait_for_volume().await;
-            if self.repository.has_round(chain, round.header.number).await? {
-                return result;
+            let number = round.header.number;
+            if self.repository.has_round(chain, number).await? && self.repository.round(chain, number).await? == *round
+            {
+                return Ok(());
             }
         }
     }
