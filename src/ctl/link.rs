@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 pub(crate) use isx_health::amount::{self, Amount, marked};
 pub(crate) use isx_health::{Messages, Services, ShardHealth};
@@ -23,11 +24,12 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{span, timestamp};
 use crate::roll_call;
-use isx_client::{Client, ClientError};
+use isx_client::{Client, ClientError, SILENT_AFTER};
 use isx_health::{ServiceError, Survey};
-use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::op::Intent;
 use isx_protocol::request::{Request, Response};
+use isx_protocol::shard_map::MapView;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
 use isx_protocol::waits::some_of;
 
@@ -343,6 +345,18 @@ pub(crate) fn find_shard(cluster: &Cluster, id: ShardId) -> Result<&ShardDescrip
 
 pub(crate) async fn ask(client: &Client, request: Request) -> Result<Response, CtlError> {
     Ok(client.request(request).await?)
+}
+
+/// The map with the settings and rules of the directory's leader, if that answers. Another node may lack the latest change, which a
+/// command that merges its arguments into the current values would undo.
+pub(crate) async fn current_map(client: &Client) -> Result<MapView, CtlError> {
+    let mut map = client.map().await?;
+    if let Some(&(.., leader)) = map.leaders.iter().find(|(shard, ..)| *shard == DIRECTORY_SHARD)
+        && let Ok(Ok(Response::Map(latest))) = timeout(SILENT_AFTER, client.ask(leader.host(), Request::Map)).await
+    {
+        (map.policy, map.services) = (latest.policy, latest.services);
+    }
+    Ok(map)
 }
 
 /// Asks for a change of moderate danger. It is tried first: what can't be done is said before the operator is asked for consent.

@@ -1,16 +1,15 @@
 //! Rules: where copies and leaders should be, and whether they are.
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tokio::time::timeout;
 
 use crate::command::settings::print_changes;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{ask, unexpected};
+use crate::link::{ask, current_map, unexpected};
 use crate::render::table::Listing;
-use isx_client::{Client, SILENT_AFTER};
-use isx_protocol::id::{DIRECTORY_SHARD, RequestId};
+use isx_client::Client;
+use isx_protocol::id::RequestId;
 use isx_protocol::op::OpBlocker;
 use isx_protocol::operator::{Order, PlacementRule, Question, RuleView, Told};
 use isx_protocol::request::{Request, Response};
@@ -79,7 +78,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
             list(env, &rules)
         }
         RuleCommand::Check { rule } => {
-            let rule = merged(&client, &rule).await?;
+            let rule = merged(&current_map(&client).await?, &rule);
             check(env, &client, &rule, false).await
         }
         RuleCommand::Set {
@@ -89,7 +88,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
         } => {
             let map = current_map(&client).await?;
             let before = map.policy.rules.get(&rule.name).cloned();
-            let rule = merged(&client, &rule).await?;
+            let rule = merged(&map, &rule);
             if before.as_ref() == Some(&rule) {
                 return env.print("nothing to change\n");
             }
@@ -177,20 +176,8 @@ async fn told(client: &Client, request: Request) -> Result<(Vec<RuleView>, Vec<O
     }
 }
 
-/// Has the rules of the directory's leader, if that answers. Another node may lack a rule that was just set.
-async fn current_map(client: &Client) -> Result<MapView, CtlError> {
-    let mut map = client.map().await?;
-    if let Some(&(.., leader)) = map.leaders.iter().find(|(shard, ..)| *shard == DIRECTORY_SHARD)
-        && let Ok(Ok(Response::Map(latest))) = timeout(SILENT_AFTER, client.ask(leader.host(), Request::Map)).await
-    {
-        (map.policy, map.services) = (latest.policy, latest.services);
-    }
-    Ok(map)
-}
-
 /// The rule as it is, with what the arguments change.
-async fn merged(client: &Client, args: &RuleArgs) -> Result<PlacementRule, CtlError> {
-    let map = current_map(client).await?;
+fn merged(map: &MapView, args: &RuleArgs) -> PlacementRule {
     let is_service = map.services.iter().any(|service| service.name == args.name);
     let mut rule = map.policy.rules.get(&args.name).cloned().unwrap_or(PlacementRule {
         name: args.name.clone(),
@@ -207,7 +194,7 @@ async fn merged(client: &Client, args: &RuleArgs) -> Result<PlacementRule, CtlEr
     rule.leader_zone = some(&args.leader_zone, rule.leader_zone);
     rule.replicas = args.copies.or(rule.replicas);
     rule.zones = args.zones.unwrap_or(rule.zones);
-    Ok(rule)
+    rule
 }
 
 fn words(rule: &PlacementRule) -> Vec<(&'static str, String)> {

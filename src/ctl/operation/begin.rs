@@ -54,7 +54,8 @@ pub(crate) async fn begin(
             of: Scope::Service(service),
             replicas: Some(replicas),
         } = &goal
-            && let Some(warning) = super::losses::overridden_replicas(&client.map().await?, service, *replicas)
+            && let Some(warning) =
+                super::losses::overridden_replicas(&crate::link::current_map(client).await?, service, *replicas)
         {
             env.say_even_if_quiet(&warning);
         }

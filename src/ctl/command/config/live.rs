@@ -71,7 +71,7 @@ impl Live {
     pub(super) async fn ask(client: &Client) -> Result<Self, CtlError> {
         Ok(Self {
             cluster: settings(client).await?,
-            router: client.map().await?.policy.router,
+            router: crate::link::current_map(client).await?.policy.router,
         })
     }
 

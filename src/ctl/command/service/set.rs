@@ -7,7 +7,7 @@ use super::retention::ReclaimAfter;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{Services, ask};
+use crate::link::{Services, ask, current_map};
 use crate::operation::begin::loss;
 use crate::operation::losses::overridden_replicas;
 use crate::operation::plan;
@@ -60,7 +60,7 @@ pub struct ServiceArgs {
 
 pub(crate) async fn change_service(env: &Environment, name: &str, args: &ServiceArgs) -> Ended {
     let client = env.connect().await?;
-    let map = client.map().await?;
+    let map = current_map(&client).await?;
     let services = Services::of(&map);
     let service = services.find(name)?;
     let mut sizes = service.sizes;
