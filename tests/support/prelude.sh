@@ -10,6 +10,8 @@ serving() { local codes; codes=$(isxctl health -o name 2> /dev/null) && ! grep -
 idle() { local ops; ops=$(isxctl op list -o name 2> /dev/null) && [ -z "$ops" ]; }
 # No message is in flight.
 delivered() { [ "$(isxctl activity list --state pending -o name 2> /dev/null || echo unknown)" = "" ]; }
+# `park SENDER RECEIVER` parks a pair. An empty merge first opens its session, which closes after five idle seconds.
+park() { await "isxctl entity ${1%/*} send ${1#*/} --to $2 --action merge --data {} --wait children && isxctl activity park $1 $2 --because test"; }
 # Stops the rebalancer, so that only the test moves leaders and replicas.
 settle() { isxctl rebalance auto off --yes --timeout 60s > /dev/null && await 'idle && serving'; }
 leader() { isxctl shard list -o plain --columns LEADER --filter SHARD=$1; }

@@ -126,8 +126,8 @@ undo_actions() {
     says '1 deleted' isxctl undo --by importer --since "$start" --yes
 
     # The cascade is still under way.
+    park campaign/acting profile/a-1
     start=$(now)
-    isxctl activity park campaign/acting profile/a-1 --because test
     as importer campaign delete acting --cascade apply --yes
     fails 10 'campaign/acting +1 message outstanding' command isxctl undo --by importer --since "$start" --yes --timeout 2s
     isxctl activity unpark campaign/acting profile/a-1

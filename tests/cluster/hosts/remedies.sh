@@ -22,7 +22,7 @@ message_to_frozen_shard() {
 }
 
 parked_pair() {
-    isxctl activity park campaign/c-1 profile/p-1 --because 'a test'
+    park campaign/c-1 profile/p-1
     isxctl campaign send c-1 --to profile/p-1 --action merge --data '{}'
     diagnosed 'campaign/c-1 profile/p-1' MESSAGES_PARKED '^isxctl'
     follow; await delivered; resolved

@@ -87,7 +87,7 @@ fn a_trace_waits_in_the_outbox() {
         })
         .await;
 
-        site.sh("isxctl activity park campaign/c-1 profile/p-1");
+        site.sh("park campaign/c-1 profile/p-1");
         site.web
             .put(
                 "/v1/campaign/c-1",
