@@ -251,6 +251,13 @@ fn likely_key<'a>(names: &[&'a str]) -> Option<&'a str> {
         .copied()
 }
 
-fn parse_confirmed(json: &str) -> Result<BTreeMap<String, i64>> {
-    serde_json::from_str(json).map_err(|_| "`confirmed` must map the names of pools to integers".into())
+/// A pool has the name of its field, so `--rename` applies to it.
+fn parse_confirmed(json: &str, options: &Options) -> Result<BTreeMap<String, i64>> {
+    let amounts: BTreeMap<String, i64> =
+        serde_json::from_str(json).map_err(|_| "`confirmed` must map the names of pools to integers")?;
+    let renamed = |(pool, amount): (String, i64)| {
+        let rename = options.rename.iter().find(|(old, _)| *old == pool);
+        (rename.map_or(pool, |(_, new)| new.clone()), amount)
+    };
+    Ok(amounts.into_iter().map(renamed).collect())
 }

@@ -245,6 +245,13 @@ merges_beside_pools_and_children() {
     says 'would reset pools.*.cash. \(1 entity\)' isxctl entity fund import older.jsonl --dry-run
     says 'has reset pools' isxctl entity fund import older.jsonl -q
     says '"warnings": \[\]' isxctl entity fund import older.jsonl -o json
+    lines 'service = "till"' 'fields.money.type = "integer"' '[pool.money]' | create till --schema -
+    for format in jsonl csv; do
+        isxctl entity fund export --format $format | isxctl entity till import - --rename cash=money
+        says '"confirmed":."money":60' isxctl entity till export
+        isxctl entity till delete f --yes
+    done
+    create poolless; says 'amounts are left out.*such as .cash' isxctl entity poolless import older.jsonl -q
     lines 'service = "spread"' 'fields.cash.type = "integer"' '[pool.cash]' | create spread --schema - --key-order hashed
     isxctl entity spread import older.jsonl
     says '"warnings": \[\]' isxctl entity spread import older.jsonl -o json

@@ -262,7 +262,7 @@ impl<'a> Reader<'a> {
             key: key_text("key", key.ok_or("no field `key`")?)?,
             document: self.inner_document(document, members, unmatched),
             expires_ms: expires.filter(|value| *value != "null").map(expiry).transpose()?,
-            confirmed: parse_confirmed(confirmed.unwrap_or("{}"))?,
+            confirmed: parse_confirmed(confirmed.unwrap_or("{}"), self.options)?,
         })
     }
 }

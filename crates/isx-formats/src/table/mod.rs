@@ -448,7 +448,7 @@ impl Table<'_> {
                 Role::Unknown => return Err(self.unknown_columns()),
                 Role::Field(path) => fields.push((&path[..], json()?)),
                 Role::Expires => entity.expires_ms = Some(parse_instant(json()?.trim_matches('"'))?),
-                Role::Confirmed => entity.confirmed = parse_confirmed(&json()?)?,
+                Role::Confirmed => entity.confirmed = parse_confirmed(&json()?, self.options)?,
                 Role::OtherFields => other = Some(export::unescape(&cell.text)),
             }
         }

@@ -50,6 +50,7 @@ struct Source<'a> {
     has_unique_keys: bool,
     has_keyless_children: bool,
     has_shared_children: bool,
+    has_undeclared_pools: bool,
     skipped: u64,
     previewed: usize,
     failure: Option<CtlError>,
@@ -70,6 +71,7 @@ pub(super) fn spawn(input: Stream, plan: Plan, schema: Result<Option<Schema>, Ct
             has_unique_keys: false,
             has_keyless_children: false,
             has_shared_children: false,
+            has_undeclared_pools: false,
             skipped: 0,
             previewed: 0,
             failure: None,
@@ -219,6 +221,18 @@ impl Source<'_> {
             .schema
             .is_ok()
             .then(|| schema.map_or(&[][..], |schema| &schema.pools));
+        let is_undeclared = |name: &str| pools.is_some_and(|pools| pools.iter().all(|pool| pool.field != name));
+        if !self.has_undeclared_pools
+            && let Some((pool, _)) =
+                (entity.confirmed.iter()).find(|&(name, &amount)| amount != 0 && is_undeclared(name))
+        {
+            self.has_undeclared_pools = true;
+            self.warn(format!(
+                "confirmed amounts are left out for pools that {} does not declare, such as `{pool:.100}`; \
+                 to keep them, apply a schema with those pools and import again",
+                self.plan.service
+            ));
+        }
         let put = Put::new(&self.plan.service, entity, self.plan.args.options.merge, schema, pools)?;
         if let Some(line) = line {
             self.previewed += 1;
