@@ -118,6 +118,22 @@ impl Repository {
         }
     }
 
+    /// Says so if a directory has lost the last round that a collector stored, which is 0 before the first. Fails if the directory
+    /// looks like a mount point without its volume: it has no header, or another command has made a new destination there.
+    pub(crate) async fn find_loss(&self, chain: &Chain, last: u64) -> Result<Option<String>, CtlError> {
+        self.check_mounted().await?;
+        if self.dir.is_none() || last == 0 || self.has_round(chain, last).await? {
+            return Ok(None);
+        }
+        let missing = format!("{} is missing", self.url(&chain.path(last)));
+        match self.chains().await?.iter().any(|other| other.cluster == chain.cluster) {
+            true => Ok(Some(missing)),
+            false => Err(invalid(format!(
+                "{missing}: is the volume mounted? If it is, restart the collector"
+            ))),
+        }
+    }
+
     /// Fails if a round is missing that a restore from the chain's newest base needs.
     pub(crate) async fn check_unbroken(&self, chain: &Chain) -> Result<(), CtlError> {
         let bases = self.bases().await?;

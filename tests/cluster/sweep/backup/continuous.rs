@@ -255,6 +255,10 @@ fn a_collector_waits_for_its_volume_and_replaces_a_broken_chain() {
         mv b volume; mkdir -p b
         isxctl campaign put during --data {}
         await 'grep -q "is the volume mounted" collector.log'
+        # This makes a new destination in the mount point, which the collector must not take for its own.
+        isxctl backup create --to b
+        await 'isxctl health 2>&1 | grep "restart the collector"'
+        fails 2 '' ls b/rounds
         mv b mount-point; mv volume b
         await 'grep -q "succeeded again" collector.log'; stop collector
         for _ in 1 2 3; do isxctl backup follow --to b --once; done
@@ -268,6 +272,20 @@ fn a_collector_waits_for_its_volume_and_replaces_a_broken_chain() {
         done
         says 'has a gap.* is missing' isxctl backup follow --to broken --once
         says 'content +1 entity' isxctl restore plan --from broken --at latest --service campaign"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_collector_begins_again_on_a_volume_that_is_mounted_late() {
+    let script = r#"
+        new_cluster a 1; isxctl backup follow --to volume --once
+        follow --to b
+        isxctl campaign put early --data {}
+        mv b mount-point; mv -T volume b
+        await 'grep -q "has a gap.* is missing" collector.log'
+        await 'isxctl restore plan --from b --at latest --service campaign | grep -E "content +1 entity"'
+        stop collector"#;
     on(&Sandbox::empty(), "a", script);
 }
 

@@ -72,8 +72,9 @@ struct Follower<'a> {
     stored: RefCell<Option<(Chain, Frontier)>>,
     /// A journal, and the round that must be settled before one of its bases can be restored.
     base_needs: Cell<Option<(u64, u64)>>,
-    /// The first round of that chain that this process stores.
+    /// The first and the latest round of that chain that this process stores.
     first_round: Cell<u64>,
+    last_round: Cell<u64>,
     round_error: RefCell<Option<CtlError>>,
     base_error: RefCell<Option<CtlError>>,
 }
@@ -102,6 +103,7 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         stored: RefCell::default(),
         base_needs: Cell::default(),
         first_round: Cell::default(),
+        last_round: Cell::default(),
         round_error: RefCell::default(),
         base_error: RefCell::default(),
     };
@@ -283,7 +285,10 @@ impl Follower<'_> {
                 if round.header.number.is_multiple_of(ROUNDS_PER_KEY_CHECK) {
                     self.repository.check_key().await?;
                 }
-                self.put_round(&chain, round).await?;
+                if let Some(gap) = self.put_round(&chain, round).await? {
+                    return Ok(gap);
+                }
+                self.last_round.set(round.header.number);
                 self.stored
                     .replace(Some((chain.clone(), round.header.frontier.clone())));
             }
@@ -305,28 +310,34 @@ impl Follower<'_> {
         }
     }
 
-    /// Waits while the destination's volume is absent. The shards keep their changes meanwhile.
-    async fn put_round(&self, chain: &Chain, round: &Round) -> Result<(), CtlError> {
-        self.wait_for_volume().await;
+    /// Waits while the destination's volume is absent. The shards keep their changes meanwhile. Returns the reason for a gap, if the
+    /// destination has lost the previous round.
+    async fn put_round(&self, chain: &Chain, round: &Round) -> Result<Option<String>, CtlError> {
+        let number = round.header.number;
+        let check = async || self.repository.find_loss(chain, number - 1).await;
+        let mut was_written = false;
         loop {
-            let result = self.repository.put_round(chain, round).await;
-            if self.repository.check_mounted().await.is_ok() {
-                return result;
+            match check().await {
+                Ok(None) => {}
+                Ok(gap) => return Ok(gap),
+                Err(error) => {
+                    self.note(&self.round_error, "collecting changes", Some(error));
+                    sleep(ROUND_EVERY).await;
+                    continue;
+                }
             }
-            // The round may have gone into the mount point.
-            self.wait_for_volume().await;
-            let number = round.header.number;
-            if self.repository.has_round(chain, number).await? && self.repository.round(chain, number).await? == *round
+            if was_written
+                && self.repository.has_round(chain, number).await?
+                && self.repository.round(chain, number).await? == *round
             {
-                return Ok(());
+                return Ok(None);
             }
-        }
-    }
-
-    async fn wait_for_volume(&self) {
-        while let Err(error) = self.repository.check_mounted().await {
-            self.note(&self.round_error, "collecting changes", Some(error));
-            sleep(ROUND_EVERY).await;
+            let result = self.repository.put_round(chain, round).await;
+            // Otherwise the round may have gone into the mount point.
+            if let Ok(None) = check().await {
+                return result.map(|()| None);
+            }
+            was_written = true;
         }
     }
 
@@ -352,7 +363,9 @@ impl Follower<'_> {
     }
 
     async fn take_base_if_due(&self, chain: &Chain) -> Result<(), CtlError> {
-        self.repository.check_mounted().await?;
+        if let Some(gap) = self.repository.find_loss(chain, self.last_round.get()).await? {
+            return Err(crate::backup::invalid(gap));
+        }
         let newest_ms = self.look_at_bases(chain).await?;
         if newest_ms.is_some_and(|time_ms| now_ms().abs_diff(time_ms) < millis(self.args.base_every)) {
             return Ok(());
