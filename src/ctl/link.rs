@@ -191,14 +191,20 @@ impl Cluster {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_millis() as u64;
-        let survey = Survey {
+        let mut map = client.cached_map();
+        let mut survey = Survey {
             as_of_ms,
             took_ms,
             takes_stale: env.global.stale,
             relayed,
             timestamp,
-            ..Survey::new(&client.cached_map(), nodes, answered, silent)
+            ..Survey::new(&map, nodes, answered, silent)
         };
+        // The map may come from a node that is cut off.
+        if let Some(leader) = (survey.leads_directory()).filter(|leader| !survey.relayed.contains_key(&leader.host())) {
+            update_settings(client, &mut map, leader).await;
+            (survey.services, survey.policy) = (Services::of(&map), *map.policy);
+        }
         Ok(Self {
             survey,
             name,
@@ -351,12 +357,19 @@ pub(crate) async fn ask(client: &Client, request: Request) -> Result<Response, C
 /// command that merges its arguments into the current values would undo.
 pub(crate) async fn current_map(client: &Client) -> Result<MapView, CtlError> {
     let mut map = client.map().await?;
-    if let Some(&(.., leader)) = map.leaders.iter().find(|(shard, ..)| *shard == DIRECTORY_SHARD)
-        && let Ok(Ok(Response::Map(latest))) = timeout(SILENT_AFTER, client.ask(leader.host(), Request::Map)).await
-    {
-        (map.policy, map.services) = (latest.policy, latest.services);
+    if let Some(&(.., leader)) = map.leaders.iter().find(|(shard, ..)| *shard == DIRECTORY_SHARD) {
+        update_settings(client, &mut map, leader).await;
     }
     Ok(map)
+}
+
+/// Takes the services and the policy from this node, if it answers promptly and has a map that is at least as new.
+async fn update_settings(client: &Client, map: &mut MapView, node: NodeId) {
+    if let Ok(Ok(Response::Map(latest))) = timeout(SILENT_AFTER, client.ask(node.host(), Request::Map)).await
+        && latest.version >= map.version
+    {
+        (map.policy, map.services, map.dropped) = (latest.policy, latest.services, latest.dropped);
+    }
 }
 
 /// Asks for a change of moderate danger. It is tried first: what can't be done is said before the operator is asked for consent.

@@ -171,6 +171,27 @@ fn more_copies_are_recommended_where_there_are_nodes_for_them() {
 }
 
 #[test]
+fn the_advice_for_one_replica_names_the_setting_that_asks_for_it() {
+    let mut cluster = sample::cluster();
+    let shard = cluster.shards.values_mut().next_back().unwrap();
+    shard.replicas.truncate(1);
+    let id = shard.id;
+    let advice = |cluster: &_| {
+        let mut found = findings(&Typed::default(), cluster, Some(&[])).into_iter();
+        found.find(|finding| finding.code == "SHARD_ONE_COPY").unwrap().next
+    };
+    let rule = isx_protocol::operator::PlacementRule {
+        name: "thin".to_owned(),
+        replicas: Some(1),
+        ..Default::default()
+    };
+    cluster.policy.rules.insert(rule.name.clone(), rule);
+    assert_eq!(advice(&cluster), "isxctl rule set thin --copies 3");
+    cluster.policy.marks.entry(id).or_default().replicas = Some(1);
+    assert_eq!(advice(&cluster), format!("isxctl shard set-replicas {id} auto"));
+}
+
+#[test]
 fn counts_do_not_fall_while_a_leader_is_elected() {
     let entities = |cluster: &Cluster| status::of(cluster).0["data"]["entities"].as_u64();
     let cluster = sample::cluster();

@@ -187,10 +187,17 @@ fn few_copies(cluster: &Survey, shards: &[ShardHealth<'_>], found: &mut Found) {
     }
     for (service, shards) in alone {
         let what = format!("{}: only one replica: a disk failure loses data", some(&shards));
-        let next = match shards[0].shard.id {
+        let first = shards[0].shard;
+        let next = match first.id {
             // A node holds one copy of a shard at most, and the directory gets its copies by itself.
             _ if members < COPIES_USUAL => "isxctl node add".to_owned(),
             DIRECTORY_SHARD => "isxctl op list".to_owned(),
+            id if (cluster.policy.marks.get(&id)).is_some_and(|marks| marks.replicas == Some(1)) => {
+                command!("isxctl shard set-replicas {} auto", id)
+            }
+            _ if let Some(rule) = cluster.policy.rule_of(first).filter(|rule| rule.replicas == Some(1)) => {
+                command!("isxctl rule set {} --copies {}", rule.name, COPIES_USUAL)
+            }
             _ => command!("isxctl shard set-replicas --service {} {}", service, COPIES_USUAL),
         };
         found.add("SHARD_ONE_COPY", Severity::Note, None, what, next);

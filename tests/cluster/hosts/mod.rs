@@ -84,7 +84,7 @@ mod sweep {
     isolated! {
         network_faults_are_diagnosed = "operator_cut_off packet_loss small_mtu stale_dns_record";
         host_faults_are_diagnosed = "stopped_daemon crash_loop unwritable_files foreign_node deleted_files";
-        partial_faults_are_diagnosed = "broken_link unmounted_volume blocked_gateway too_many_connections";
+        partial_faults_are_diagnosed = "settings_beside_an_isolated_node broken_link unmounted_volume blocked_gateway too_many_connections";
         newcomers_are_diagnosed = "never_started replacement_waits";
         application_faults_are_diagnosed = "narrow_scope expired_token";
         setup_faults_are_diagnosed = "no_gateway expired_gateway_certificate failing_backup";

@@ -177,6 +177,13 @@ failing_backup() {
     await '! finding BACKUP'
 }
 
+settings_beside_an_isolated_node() {
+    drop 2 'ip saddr { 10.0.0.1, 10.0.0.3 }'; drop 1 'ip saddr 10.0.0.2'; drop 3 'ip saddr 10.0.0.2'
+    isxctl --endpoint n1@h1.test:7401 service set campaign --split-size 444MiB --yes
+    says 'split at +444' isxctl --endpoint n2@10.0.0.2:7401 service show campaign
+    heal 1; heal 2; heal 3; resolved
+}
+
 broken_link() {
     drop 2 'ip saddr 10.0.0.1 meta l4proto udp'
     diagnosed LINK_DOWN 'n[12] has no connection to n[12]' 'allow UDP between'
