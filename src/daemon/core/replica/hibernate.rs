@@ -69,6 +69,11 @@ impl Replica {
         self.rest.is_asleep && self.rest.without.contains(&node)
     }
 
+    /// Withdraws an open offer that leaves out this node, which is no longer silent.
+    pub(crate) fn withdraw_offer_without(&mut self, node: NodeId) {
+        self.rest.offer.take_if(|offer| offer.without.contains(&node));
+    }
+
     /// Something happens: no sleep for a while, and what was offered is off.
     pub fn stir(&mut self) {
         self.rest.quiet_ticks = 0;

@@ -193,10 +193,12 @@ impl Shards {
     pub(crate) fn wake_leaders_of(&mut self, peer: NodeId, all: bool) {
         self.sleep_queue.stuck_among = None;
         for &shard in &self.watch.led {
-            let Some(replica) = self.replicas.get(&shard).filter(|replica| replica.is_asleep()) else {
+            let Some(replica) = self.replicas.get_mut(&shard) else {
                 continue;
             };
-            if replica.sleeps_without(peer) || (all && replica.shard.replica_on(peer).is_some()) {
+            if !replica.is_asleep() {
+                replica.withdraw_offer_without(peer);
+            } else if replica.sleeps_without(peer) || (all && replica.shard.replica_on(peer).is_some()) {
                 self.sleep_queue.waking[1].push_back(shard);
             }
         }
