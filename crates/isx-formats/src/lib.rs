@@ -251,13 +251,10 @@ fn likely_key<'a>(names: &[&'a str]) -> Option<&'a str> {
         .copied()
 }
 
-/// A pool has the name of its field, so `--rename` applies to it.
-fn parse_confirmed(json: &str, options: &Options) -> Result<BTreeMap<String, i64>> {
+/// A pool has the name of its field, so it is renamed with it.
+fn parse_confirmed(json: &str, new_name: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, i64>> {
     let amounts: BTreeMap<String, i64> =
         serde_json::from_str(json).map_err(|_| "`confirmed` must map the names of pools to integers")?;
-    let renamed = |(pool, amount): (String, i64)| {
-        let rename = options.rename.iter().find(|(old, _)| *old == pool);
-        (rename.map_or(pool, |(_, new)| new.clone()), amount)
-    };
+    let renamed = |(pool, amount): (String, i64)| (new_name(&pool).unwrap_or(pool), amount);
     Ok(amounts.into_iter().map(renamed).collect())
 }

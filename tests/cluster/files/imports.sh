@@ -246,8 +246,8 @@ merges_beside_pools_and_children() {
     says 'has reset pools' isxctl entity fund import older.jsonl -q
     says '"warnings": \[\]' isxctl entity fund import older.jsonl -o json
     lines 'service = "till"' 'fields.money.type = "integer"' '[pool.money]' | create till --schema -
-    for format in jsonl csv; do
-        isxctl entity fund export --format $format | isxctl entity till import - --rename cash=money
+    for rename in jsonl:cash jsonl:CASH csv:cash csv:CASH csv:2; do
+        isxctl entity fund export --format ${rename%:*} | isxctl entity till import - --rename ${rename#*:}=money
         says '"confirmed":."money":60' isxctl entity till export
         isxctl entity till delete f --yes
     done

@@ -258,11 +258,16 @@ impl<'a> Reader<'a> {
             parse_instant(&document::text(value).unwrap_or_default())
                 .map_err(|why| format!("`expires` is {value:.60}: {why}"))
         };
+        let new_pool = |pool: &str| {
+            let is_renamed = !self.options.rename.is_empty() && !ENVELOPE.contains(&pool);
+            let fields = is_renamed.then(|| Document::parse(document.as_bytes()))?.ok()?;
+            self.new_name(pool, &fields).map(str::to_owned)
+        };
         Ok(Entity {
             key: key_text("key", key.ok_or("no field `key`")?)?,
             document: self.inner_document(document, members, unmatched),
             expires_ms: expires.filter(|value| *value != "null").map(expiry).transpose()?,
-            confirmed: parse_confirmed(confirmed.unwrap_or("{}"), self.options)?,
+            confirmed: parse_confirmed(confirmed.unwrap_or("{}"), new_pool)?,
         })
     }
 }

@@ -402,6 +402,14 @@ impl Table<'_> {
         }
     }
 
+    /// The field that the column with this name fills.
+    fn field_of(&self, name: &str) -> Option<String> {
+        match &self.columns.iter().find(|column| column.name == name)?.role {
+            Role::Field(path) => Some(path.join(".")),
+            _ => None,
+        }
+    }
+
     fn unknown_columns(&self) -> Problem {
         let names = || {
             self.columns
@@ -448,7 +456,7 @@ impl Table<'_> {
                 Role::Unknown => return Err(self.unknown_columns()),
                 Role::Field(path) => fields.push((&path[..], json()?)),
                 Role::Expires => entity.expires_ms = Some(parse_instant(json()?.trim_matches('"'))?),
-                Role::Confirmed => entity.confirmed = parse_confirmed(&json()?, self.options)?,
+                Role::Confirmed => entity.confirmed = parse_confirmed(&json()?, |pool| self.field_of(pool))?,
                 Role::OtherFields => other = Some(export::unescape(&cell.text)),
             }
         }
