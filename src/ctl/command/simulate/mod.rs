@@ -159,7 +159,8 @@ impl Answer {
             now,
             plan,
             took: start.elapsed(),
-            rules: rules::check(view),
+            // A service's own settings can have the name of the rule that overrides them.
+            rules: Vec::from_iter(rules::check(view).into_iter().filter(|rule| rule.shards > 0)),
         }
     }
 }
