@@ -188,7 +188,10 @@ fn the_advice_for_one_replica_names_the_setting_that_asks_for_it() {
     cluster.policy.rules.insert(rule.name.clone(), rule);
     assert_eq!(advice(&cluster), "isxctl rule set thin --copies 3");
     cluster.policy.marks.entry(id).or_default().replicas = Some(1);
-    assert_eq!(advice(&cluster), format!("isxctl shard set-replicas {id} auto"));
+    assert_eq!(
+        advice(&cluster),
+        crate::render::shell::command!("isxctl shard set-replicas {} auto", id)
+    );
 }
 
 #[test]
