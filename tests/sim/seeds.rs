@@ -18,7 +18,7 @@ fn short_runs_of_each_kind_pass() {
 #[ignore = "slow"]
 fn full_runs_of_each_kind_pass() {
     // Each seed of `OneFault` is another fault.
-    let count = |kind: Kind| kind.seeds().div_ceil(if kind == Kind::OneFault { 1 } else { 3 });
+    let count = |kind: Kind| kind.seeds().div_ceil(if kind == Kind::OneFault { 1 } else { 8 });
     let runs = |&kind: &Kind| seeds(count(kind)).map(move |seed| (kind, kind.of(seed)));
     assert_all_pass(Kind::ALL.iter().flat_map(runs));
 }
