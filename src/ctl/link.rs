@@ -5,6 +5,7 @@ pub(crate) mod handlers;
 pub(crate) mod inspect;
 #[cfg(test)]
 pub(crate) mod sample;
+mod settings;
 mod statuses;
 pub(crate) mod traffic;
 
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
+pub(crate) use self::settings::current_map;
 pub(crate) use isx_health::amount::{self, Amount, marked};
 pub(crate) use isx_health::{Messages, Services, ShardHealth};
 
@@ -24,12 +25,11 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{span, timestamp};
 use crate::roll_call;
-use isx_client::{Client, ClientError, SILENT_AFTER};
+use isx_client::{Client, ClientError};
 use isx_health::{ServiceError, Survey};
-use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::op::Intent;
 use isx_protocol::request::{Request, Response};
-use isx_protocol::shard_map::MapView;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
 use isx_protocol::waits::some_of;
 
@@ -202,7 +202,7 @@ impl Cluster {
         };
         // The map may come from a node that is cut off.
         if let Some(leader) = (survey.leads_directory()).filter(|leader| !survey.relayed.contains_key(&leader.host())) {
-            update_settings(client, &mut map, leader).await;
+            settings::update_from(env, client, &mut map, leader, limit).await;
             (survey.services, survey.policy) = (Services::of(&map), *map.policy);
         }
         Ok(Self {
@@ -351,25 +351,6 @@ pub(crate) fn find_shard(cluster: &Cluster, id: ShardId) -> Result<&ShardDescrip
 
 pub(crate) async fn ask(client: &Client, request: Request) -> Result<Response, CtlError> {
     Ok(client.request(request).await?)
-}
-
-/// The map with the settings and rules of the directory's leader, if that answers. Another node may lack the latest change, which a
-/// command that merges its arguments into the current values would undo.
-pub(crate) async fn current_map(client: &Client) -> Result<MapView, CtlError> {
-    let mut map = client.map().await?;
-    if let Some(&(.., leader)) = map.leaders.iter().find(|(shard, ..)| *shard == DIRECTORY_SHARD) {
-        update_settings(client, &mut map, leader).await;
-    }
-    Ok(map)
-}
-
-/// Takes the services and the policy from this node, if it answers promptly and has a map that is at least as new.
-async fn update_settings(client: &Client, map: &mut MapView, node: NodeId) {
-    if let Ok(Ok(Response::Map(latest))) = timeout(SILENT_AFTER, client.ask(node.host(), Request::Map)).await
-        && latest.version >= map.version
-    {
-        (map.policy, map.services, map.dropped) = (latest.policy, latest.services, latest.dropped);
-    }
 }
 
 /// Asks for a change of moderate danger. It is tried first: what can't be done is said before the operator is asked for consent.

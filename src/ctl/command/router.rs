@@ -50,7 +50,7 @@ impl RouterArgs {
 
 pub(crate) async fn run(env: &Environment, command: RouterCommand) -> Ended {
     let client = env.connect().await?;
-    let before = crate::link::current_map(&client).await?.policy.router;
+    let before = crate::link::current_map(env, &client).await?.policy.router;
     match command {
         RouterCommand::Show => list(
             env,

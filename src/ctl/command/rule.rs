@@ -78,7 +78,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
             list(env, &rules)
         }
         RuleCommand::Check { rule } => {
-            let rule = merged(&current_map(&client).await?, &rule);
+            let rule = merged(&current_map(env, &client).await?, &rule);
             check(env, &client, &rule, false).await
         }
         RuleCommand::Set {
@@ -86,7 +86,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
             even_if_unmet,
             dry_run,
         } => {
-            let map = current_map(&client).await?;
+            let map = current_map(env, &client).await?;
             let before = map.policy.rules.get(&rule.name).cloned();
             let rule = merged(&map, &rule);
             if before.as_ref() == Some(&rule) {
@@ -113,7 +113,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
         RuleCommand::Rm { name } => {
             let order = Order::RemoveRule(name.clone());
             order_it(&client, order.clone()).await?;
-            let map = current_map(&client).await?;
+            let map = current_map(env, &client).await?;
             agree(env, &map, map.policy.rules.get(&name), None)?;
             if env.global.dry_run {
                 return env.print(&format!("rule {name} would be removed\n"));

@@ -55,7 +55,7 @@ pub(crate) async fn begin(
             replicas: Some(replicas),
         } = &goal
             && let Some(warning) =
-                super::losses::overridden_replicas(&crate::link::current_map(client).await?, service, *replicas)
+                super::losses::overridden_replicas(&crate::link::current_map(env, client).await?, service, *replicas)
         {
             env.say_even_if_quiet(&warning);
         }

@@ -6,6 +6,7 @@ use clap::{Args, Command, FromArgMatches};
 use crate::command::cluster::set::SettingArgs;
 use crate::command::router::RouterArgs;
 use crate::command::settings::settings;
+use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::files::{TEXT_BYTES_MAX, read_toml};
@@ -68,10 +69,10 @@ pub(super) fn unknown(key: &str) -> CtlError {
 }
 
 impl Live {
-    pub(super) async fn ask(client: &Client) -> Result<Self, CtlError> {
+    pub(super) async fn ask(env: &Environment, client: &Client) -> Result<Self, CtlError> {
         Ok(Self {
             cluster: settings(client).await?,
-            router: crate::link::current_map(client).await?.policy.router,
+            router: crate::link::current_map(env, client).await?.policy.router,
         })
     }
 

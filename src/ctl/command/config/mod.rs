@@ -141,7 +141,7 @@ async fn rows(env: &Environment, nodes: &[String]) -> Result<(Cluster, Vec<Row>)
         .map(|name| Ok(find_node(&cluster, name)?.id))
         .collect::<Result<Vec<_>, CtlError>>()?;
     let mut rows = match cluster.directory().is_some_and(|health| health.tolerance() >= 0) {
-        true => live_rows(&Live::ask(&client).await?),
+        true => live_rows(&Live::ask(env, &client).await?),
         false => {
             env.say("the live settings are not known: the directory has no quorum");
             Vec::new()
@@ -220,7 +220,7 @@ pub(crate) async fn run(env: &Environment, command: ConfigCommand) -> Ended {
             env.print(&format!("{} good\n", counted(changes.len(), "setting")))
         }
         ConfigCommand::Export => {
-            let text = Live::ask(&env.connect().await?).await?.toml();
+            let text = Live::ask(env, &env.connect().await?).await?.toml();
             match env.wants_document() {
                 true => env.print_json(&json!({"schema": "isx.config.export/1", "text": text})),
                 false => env.print_document(&text),
@@ -233,7 +233,7 @@ async fn set(env: &Environment, changes: &[(String, String)], is_meant: bool) ->
     // A wrong key or value is refused without a cluster.
     Live::default().with(changes)?;
     let client = env.connect().await?;
-    let before = Live::ask(&client).await?;
+    let before = Live::ask(env, &client).await?;
     let after = before.with(changes)?;
     let (settings, order) = (after.cluster.clone(), Order::SetRouter(after.router));
     let requests = [
@@ -313,7 +313,7 @@ async fn explain(env: &Environment, key: &str) -> Ended {
     let row = match own_setting(env, key)? {
         Some(row) => row,
         None if live::meaning(key).is_some() => {
-            let rows = live_rows(&Live::ask(&env.connect().await?).await?);
+            let rows = live_rows(&Live::ask(env, &env.connect().await?).await?);
             rows.into_iter()
                 .find(|row| row.setting.key == key)
                 .expect("what has a meaning has a row")

@@ -60,7 +60,7 @@ pub struct ServiceArgs {
 
 pub(crate) async fn change_service(env: &Environment, name: &str, args: &ServiceArgs) -> Ended {
     let client = env.connect().await?;
-    let map = current_map(&client).await?;
+    let map = current_map(env, &client).await?;
     let services = Services::of(&map);
     let service = services.find(name)?;
     let mut sizes = service.sizes;
