@@ -201,7 +201,7 @@ impl Conductor {
             });
         };
         let laid_down = view.rules.iter().skip(1 + see.map.services.len());
-        let own = laid_down.filter(|known| known.name == rule.name);
+        let own = laid_down.filter(|known| stems_from(known, rule));
         let replicas = own.map(|rule| rule.replicas).max().or(rule.replicas).unwrap_or(3);
         if rule.zones > targets.len() as u32 {
             let text = format!(
@@ -263,7 +263,7 @@ impl Seen<'_> {
         // First come the directory's and the services' own.
         let own = 1 + self.map.services.len();
         for (at, (report, rule)) in reports.iter().zip(of).enumerate() {
-            let is_set = at >= own && policy.rules.contains_key(&rule.name);
+            let is_set = at >= own && policy.rules.get(&rule.name).is_some_and(|set| stems_from(rule, set));
             let verdict = |verdict: &rules::Verdict| (verdict.holds, verdict.text.clone());
             let view = RuleView {
                 name: report.rule.clone(),
@@ -290,7 +290,7 @@ impl Seen<'_> {
         for rule in policy
             .rules
             .values()
-            .filter(|rule| !of.iter().any(|known| known.name == rule.name))
+            .filter(|rule| !of.iter().skip(own).any(|known| stems_from(known, rule)))
         {
             let none = (true, "yes".to_owned());
             told.push(RuleView {
@@ -309,6 +309,11 @@ impl Seen<'_> {
         told.sort_by(|a, b| (a.is_set, &a.name).cmp(&(b.is_set, &b.name)));
         told
     }
+}
+
+/// The name alone does not tell, because a service's settings and a shard's own number of replicas appear under the service's name.
+fn stems_from(rule: &Rule, set: &PlacementRule) -> bool {
+    (&rule.name, &rule.service, &rule.prefix) == (&set.name, &set.service, &set.prefix)
 }
 
 const RULE_NAME_MAX: usize = 64;
