@@ -251,10 +251,20 @@ fn likely_key<'a>(names: &[&'a str]) -> Option<&'a str> {
         .copied()
 }
 
-/// A pool has the name of its field, so it is renamed with it.
+/// A pool has the name of its field, so it is renamed or ignored with it. `new_name` returns `None` for an ignored one.
 fn parse_confirmed(json: &str, new_name: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, i64>> {
     let amounts: BTreeMap<String, i64> =
         serde_json::from_str(json).map_err(|_| "`confirmed` must map the names of pools to integers")?;
-    let renamed = |(pool, amount): (String, i64)| (new_name(&pool).unwrap_or(pool), amount);
-    Ok(amounts.into_iter().map(renamed).collect())
+    let mut renamed = BTreeMap::new();
+    for (pool, amount) in amounts {
+        if let Some(name) = new_name(&pool)
+            && renamed.insert(name.clone(), amount).is_some()
+        {
+            return Err(format!(
+                "two confirmed amounts would go to the pool `{name:.100}`; pass --ignore for one of them"
+            )
+            .into());
+        }
+    }
+    Ok(renamed)
 }

@@ -251,6 +251,14 @@ merges_beside_pools_and_children() {
         says '"confirmed":."money":60' isxctl entity till export
         isxctl entity till delete f --yes
     done
+    lines '{"key":"g","document":{"cash":100,"money":10},"confirmed":{"cash":90,"money":2}}' > both.jsonl
+    lines 'isx.key,cash,money,isx.confirmed' 'g,100,10,"{""cash"":90,""money"":2}"' > both.csv
+    for file in both.jsonl both.csv; do
+        isxctl entity till import $file --ignore money --rename cash=money
+        says '"money":100.,"confirmed":."money":90' isxctl entity till export
+        isxctl entity till delete g --yes
+    done
+    sed 's/,"money":10//' both.jsonl | fails 10 'two confirmed amounts' isxctl entity till import - --rename cash=money
     create poolless; says 'amounts are left out.*such as .cash' isxctl entity poolless import older.jsonl -q
     lines 'service = "spread"' 'fields.cash.type = "integer"' '[pool.cash]' | create spread --schema - --key-order hashed
     isxctl entity spread import older.jsonl

@@ -87,6 +87,11 @@ fn is_named(flag: &str, name: &str, members: &Document<'_>) -> bool {
     flag == name || flag.eq_ignore_ascii_case(name) && members.field(flag).is_none()
 }
 
+/// A flag with a name that the envelope lacks applies to its document.
+fn is_outer(name: &str, envelope: &Document<'_>) -> bool {
+    ENVELOPE.contains(&name) || envelope.field(name).is_some()
+}
+
 fn note_matches(members: &Document<'_>, unmatched: &mut Unmatched<'_>) {
     unmatched.retain(|(_, flag)| members.fields().all(|(name, _)| !is_named(flag, name, members)));
 }
@@ -215,18 +220,21 @@ impl<'a> Reader<'a> {
         (!ignore.iter().any(|ignored| is_named(ignored, name, members))).then(|| renamed.map_or(name, |(_, new)| new))
     }
 
-    /// A name that the envelope lacks is one of its document.
+    fn has_flags(&self) -> bool {
+        !self.options.ignore.is_empty() || !self.options.rename.is_empty()
+    }
+
     fn inner_document(&self, text: &str, envelope: &Document<'_>, unmatched: &mut Unmatched<'_>) -> String {
-        let has_flags = !self.options.ignore.is_empty() || !self.options.rename.is_empty();
-        let Some(Ok(members)) = has_flags.then(|| Document::parse(text.as_bytes())) else {
+        let Some(Ok(members)) = self.has_flags().then(|| Document::parse(text.as_bytes())) else {
             return text.to_owned();
         };
         note_matches(&members, unmatched);
-        let is_outer = |name: &str| ENVELOPE.contains(&name) || envelope.field(name).is_some();
-        let kept = members.fields().filter_map(|(name, value)| match is_outer(name) {
-            true => Some((name, value)),
-            false => Some((self.new_name(name, &members)?, value)),
-        });
+        let kept = members
+            .fields()
+            .filter_map(|(name, value)| match is_outer(name, envelope) {
+                true => Some((name, value)),
+                false => Some((self.new_name(name, &members)?, value)),
+            });
         object(kept)
     }
 
@@ -259,9 +267,11 @@ impl<'a> Reader<'a> {
                 .map_err(|why| format!("`expires` is {value:.60}: {why}"))
         };
         let new_pool = |pool: &str| {
-            let is_renamed = !self.options.rename.is_empty() && !ENVELOPE.contains(&pool);
-            let fields = is_renamed.then(|| Document::parse(document.as_bytes()))?.ok()?;
-            self.new_name(pool, &fields).map(str::to_owned)
+            let may_change = self.has_flags() && !is_outer(pool, members);
+            match may_change.then(|| Document::parse(document.as_bytes())) {
+                Some(Ok(fields)) => self.new_name(pool, &fields).map(str::to_owned),
+                _ => Some(pool.to_owned()),
+            }
         };
         Ok(Entity {
             key: key_text("key", key.ok_or("no field `key`")?)?,

@@ -402,11 +402,13 @@ impl Table<'_> {
         }
     }
 
-    /// The field that the column with this name fills.
+    /// The field that the column with this name fills, or else the name itself. `None` if the column is ignored.
     fn field_of(&self, name: &str) -> Option<String> {
-        match &self.columns.iter().find(|column| column.name == name)?.role {
-            Role::Field(path) => Some(path.join(".")),
-            _ => None,
+        let column = self.columns.iter().find(|column| column.name == name);
+        match column.map(|column| &column.role) {
+            Some(Role::Field(path)) => Some(path.join(".")),
+            Some(Role::Ignored) => None,
+            _ => Some(name.to_owned()),
         }
     }
 
