@@ -199,7 +199,7 @@ undo_past_deletes() {
     start=$(now)
     as importer entity show delete live --yes
     sed '/^pool/d' show.toml | isxctl schema apply -f - --allow-breaking --yes
-    fails 10 'show/live +if the pool returns, reset .seats. to 10' isxctl undo --by importer --since "$start" --service show --yes
+    fails 10 'show/live +if the pool returns without that amount, reset .seats. to 10' isxctl undo --by importer --since "$start" --service show --yes
     isxctl schema apply -f show.toml
 
     # The timer has fired, and its field changes before the delete.

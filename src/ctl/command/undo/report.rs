@@ -79,7 +79,7 @@ impl Report {
                     .iter()
                     .map(|(name, sum)| format!("`{name}` to {sum}")),
             );
-            let detail = format!("if the pool returns, reset {}", pools.join(", "));
+            let detail = format!("if the pool returns without that amount, reset {}", pools.join(", "));
             self.skip(entity, Verdict::PoolLost, &detail);
         }
         let (count, listed) = self.verdicts.entry(finding.verdict).or_default();
