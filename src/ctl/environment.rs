@@ -48,6 +48,8 @@ pub(crate) struct Environment {
     is_agreed: Cell<bool>,
     /// Whether the command may have changed files or processes of this machine.
     changes_here: Cell<bool>,
+    /// See [`Self::warn`].
+    warnings: RefCell<Vec<&'static str>>,
 }
 
 /// Shows a line of progress or a warning.
@@ -72,6 +74,7 @@ impl Environment {
             done: RefCell::new(Vec::new()),
             is_agreed: Cell::new(false),
             changes_here: Cell::new(false),
+            warnings: RefCell::default(),
         }
     }
 
@@ -533,6 +536,21 @@ impl Environment {
     /// For a remark without which the data would mislead.
     pub(crate) fn say_even_if_quiet(&self, text: &str) {
         if self.global.watch.is_none() && !matches!(self.format(), Format::Json | Format::Yaml) {
+            self.say_in_any_format(text);
+        }
+    }
+
+    /// With JSON or YAML, the warning waits until the command has succeeded, so that an error stays the only document on standard error.
+    pub(crate) fn warn(&self, text: &'static str) {
+        match self.format() {
+            _ if self.global.watch.is_some() => {}
+            Format::Json | Format::Yaml => self.warnings.borrow_mut().push(text),
+            _ => self.say_in_any_format(text),
+        }
+    }
+
+    pub(crate) fn say_deferred_warnings(&self) {
+        for text in self.warnings.take() {
             self.say_in_any_format(text);
         }
     }

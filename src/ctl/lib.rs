@@ -184,6 +184,7 @@ async fn dispatch(cli: Cli, format: Format) -> Ended {
         waiting::over();
         env.explain_end(began);
         if ended.is_ok() {
+            env.say_deferred_warnings();
             env.say_unused_flags();
         }
         if ended.is_ok() && danger > Danger::Read {

@@ -39,6 +39,8 @@ pub(crate) struct Cluster {
     pub(crate) name: String,
     /// The refusal of the handlers' figures to a user with a scope.
     pub(crate) handlers_forbidden: Option<CtlError>,
+    /// Whether the services and the policy come from the directory's leader.
+    has_current_settings: bool,
 }
 
 impl Deref for Cluster {
@@ -200,15 +202,13 @@ impl Cluster {
             timestamp,
             ..Survey::new(&map, nodes, answered, silent)
         };
-        // The map may come from a node that is cut off.
-        if let Some(leader) = (survey.leads_directory()).filter(|leader| !survey.relayed.contains_key(&leader.host())) {
-            settings::update_from(env, client, &mut map, leader, limit).await;
-            (survey.services, survey.policy) = (Services::of(&map), *map.policy);
-        }
+        let has_current_settings = settings::update(client, &mut map, &survey, limit).await;
+        (survey.services, survey.policy) = (Services::of(&map), *map.policy);
         Ok(Self {
             survey,
             name,
             handlers_forbidden: None,
+            has_current_settings,
         })
     }
 
@@ -226,6 +226,13 @@ impl Cluster {
                 "stale: the figures of {} are those of copies without a quorum",
                 some_of(stale)
             ));
+        }
+    }
+
+    /// For commands that print settings.
+    pub(crate) fn warn_of_old_settings(&self, env: &Environment) {
+        if !self.has_current_settings {
+            env.warn(settings::WARNING);
         }
     }
 

@@ -50,6 +50,7 @@ pub(crate) fn cluster() -> Cluster {
         survey,
         name: "test".to_owned(),
         handlers_forbidden: None,
+        has_current_settings: true,
     }
 }
 

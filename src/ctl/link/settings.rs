@@ -11,13 +11,14 @@ use tokio::time::timeout;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use isx_client::Client;
+use isx_health::Survey;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::MapView;
 
 /// Enough for a new connection to a distant node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-const WARNING: &str =
+pub(super) const WARNING: &str =
     "warning: the directory's leader did not answer, so the settings that were read may be out of date";
 
 /// The map with the leader's settings. Warns if the leader does not answer, and then has the newest settings that any voter has.
@@ -25,23 +26,24 @@ pub(crate) async fn current_map(env: &Environment, client: &Client) -> Result<Ma
     let mut map = client.map().await?;
     let limit = ANSWER_WITHIN.min(env.global.timeout);
     if !poll_voters(&mut map, async |node| map_of(client, node, limit).await).await {
-        env.say_in_any_format(WARNING);
+        env.warn(WARNING);
     }
     Ok(map)
 }
 
-/// For a caller that has found the leader already.
-pub(super) async fn update_from(
-    env: &Environment,
-    client: &Client,
-    map: &mut MapView,
-    leader: NodeId,
-    limit: Duration,
-) {
-    match map_of(client, leader, limit).await {
-        Some(other) => keep_newer(map, other),
-        None => env.say(WARNING),
+/// Takes the settings from the leader that a survey found, and returns whether that worked. Otherwise takes the newest of the other voters.
+pub(super) async fn update(client: &Client, map: &mut MapView, survey: &Survey, limit: Duration) -> bool {
+    let ask = async |node: NodeId| {
+        let is_reachable = survey.answered.contains_key(&node) && !survey.relayed.contains_key(&node.host());
+        is_reachable.then(|| map_of(client, node, limit))?.await
+    };
+    if let Some(leader) = survey.leads_directory()
+        && let Some(other) = ask(leader).await
+    {
+        keep_newer(map, other);
+        return true;
     }
+    poll_voters(map, ask).await
 }
 
 /// Returns whether a majority has answered, including the latest leader that any answer names. One node is not enough to find the

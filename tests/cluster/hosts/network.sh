@@ -181,6 +181,17 @@ settings_beside_an_isolated_node() {
     drop 2 'ip saddr { 10.0.0.1, 10.0.0.3 }'; drop 1 'ip saddr 10.0.0.2'; drop 3 'ip saddr 10.0.0.2'
     isxctl --endpoint n1@h1.test:7401 service set campaign --split-size 444MiB --yes
     says 'split at +444' isxctl --endpoint n2@10.0.0.2:7401 service show campaign
+    # One of the two leads the directory. While isxctl cannot reach it, the other still has newer settings than n2.
+    local n
+    for n in 1 3; do
+        drop $n 'ip saddr 10.0.0.100'
+        says 'split at +444' isxctl --endpoint n2@10.0.0.2:7401 service show campaign --timeout 2s
+        heal $n; drop $n 'ip saddr 10.0.0.2'
+    done
+    drop 1 'ip saddr 10.0.0.100'; drop 3 'ip saddr 10.0.0.100'
+    for n in 'service show campaign' 'service list' 'router show'; do
+        says 'warning: .*may be out of date' isxctl --endpoint n2@10.0.0.2:7401 $n --timeout 2s
+    done
     heal 1; heal 2; heal 3; resolved
 }
 

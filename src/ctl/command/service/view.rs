@@ -139,12 +139,18 @@ async fn schemas(env: &Environment, service: Option<&str>) -> Option<Vec<SchemaR
     records.ok()
 }
 
-/// The service's `--reclaim-after`, and the quotas.
-async fn limits(env: &Environment, service: &str) -> Option<(Option<ReclaimAfter>, Option<QuotaStatus>)> {
-    let client = env.connect().await.ok()?;
-    let (after, quotas) = tokio::join!(ReclaimAfter::of(&client, service), quota::status(&client));
-    client.close().await;
-    Some((after.ok(), quotas.ok()))
+/// The service's `--reclaim-after`, and the quotas. Warns of a failure, because a missing line would look like an unset value.
+async fn limits(env: &Environment, service: &str) -> (Option<ReclaimAfter>, Option<QuotaStatus>) {
+    let (mut after, mut quotas) = (None, None);
+    if let Ok(client) = env.connect().await {
+        let answers = tokio::join!(ReclaimAfter::of(&client, service), quota::status(&client));
+        (after, quotas) = (answers.0.ok(), answers.1.ok());
+        client.close().await;
+    }
+    if after.is_none() || quotas.is_none() {
+        env.warn("warning: the service's quota, history and reclaim time could not be read, and may be left out");
+    }
+    (after, quotas)
 }
 
 /// A service's newest schema among the records.
@@ -187,6 +193,7 @@ fn names(pairs: &[(&str, &str)]) -> String {
 
 pub(crate) async fn list(env: &Environment) -> Ended {
     let cluster = Cluster::ask(env).await?;
+    cluster.warn_of_old_settings(env);
     let records = schemas(env, None).await;
     let mut listing = listing();
     listing.about = cluster.envelope();
@@ -217,11 +224,12 @@ fn handlers_and_timers(schema: &Schema) -> impl Iterator<Item = (&'static str, u
 
 pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     let cluster = Cluster::ask(env).await?;
+    cluster.warn_of_old_settings(env);
     let info = cluster.services.find(name)?;
     let records = schemas(env, Some(name)).await;
     let known = known(&cluster, info, records.as_deref().unwrap_or_default())?;
     let (reclaim_after, quotas) = match records {
-        Some(_) => limits(env, name).await.unwrap_or_default(),
+        Some(_) => limits(env, name).await,
         None => (None, None),
     };
     let quota = quotas.as_ref().and_then(|status| quota::describe(status, name));
