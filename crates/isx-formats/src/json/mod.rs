@@ -228,7 +228,8 @@ impl<'a> Reader<'a> {
         let Some(Ok(members)) = self.has_flags().then(|| Document::parse(text.as_bytes())) else {
             return text.to_owned();
         };
-        note_matches(&members, unmatched);
+        let is_match = |flag: &str, name: &str| !is_outer(name, envelope) && is_named(flag, name, &members);
+        unmatched.retain(|(_, flag)| !members.fields().any(|(name, _)| is_match(flag, name)));
         let kept = members
             .fields()
             .filter_map(|(name, value)| match is_outer(name, envelope) {

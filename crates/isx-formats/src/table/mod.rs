@@ -402,10 +402,15 @@ impl Table<'_> {
         }
     }
 
+    /// The role of the column that an export has for a field. Names that start with `isx.` have no such column.
+    fn role_of(&self, field: &str) -> Option<&Role> {
+        let column = self.columns.iter().find(|column| column.name == field);
+        column.filter(|_| !field.starts_with("isx.")).map(|column| &column.role)
+    }
+
     /// The field that the column with this name fills, or else the name itself. `None` if the column is ignored.
     fn field_of(&self, name: &str) -> Option<String> {
-        let column = self.columns.iter().find(|column| column.name == name);
-        match column.map(|column| &column.role) {
+        match self.role_of(name) {
             Some(Role::Field(path)) => Some(path.join(".")),
             Some(Role::Ignored) => None,
             _ => Some(name.to_owned()),
@@ -463,11 +468,16 @@ impl Table<'_> {
             }
         }
         let other = other.as_deref().map(syntax::parse_object).transpose()?;
-        let other = other
-            .iter()
-            .flat_map(|other| other.fields())
-            .map(|(name, json)| (name, json.to_owned()));
-        entity.document = object(nest(fields).into_iter().chain(other));
+        let mut without_column = Vec::new();
+        // A value that did not fit its column is renamed or ignored with that column.
+        for (name, json) in other.iter().flat_map(|other| other.fields()) {
+            match self.role_of(name) {
+                Some(Role::Ignored) => {}
+                Some(Role::Field(path)) => fields.push((&path[..], json.to_owned())),
+                _ => without_column.push((name, json.to_owned())),
+            }
+        }
+        entity.document = object(nest(fields).into_iter().chain(without_column));
         Ok(entity)
     }
 }

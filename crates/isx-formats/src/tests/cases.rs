@@ -158,6 +158,22 @@ fn flags_reach_into_the_document_of_an_exported_line() {
 }
 
 #[test]
+fn a_flag_that_cannot_reach_a_field_of_an_exported_line_gets_a_warning() {
+    let line = r#"{"key":"a","document":{"expires":"soon"}}"#;
+    for flags in ["--ignore expires", "--rename expires=ends"] {
+        assert!(warnings(line, flags).contains("had no effect"));
+    }
+}
+
+#[test]
+fn flags_reach_a_value_that_did_not_fit_its_column() {
+    let table = "isx.key,pin,isx.other\na,,\"{\"\"pin\"\":1,\"\"isx.key\"\":2}\"";
+    check(table, "", None, r#"a {"pin":1,"isx.key":2}"#);
+    check(table, "--ignore pin", None, r#"a {"isx.key":2}"#);
+    check(table, "--rename pin=code", None, r#"a {"code":1,"isx.key":2}"#);
+}
+
+#[test]
 fn a_merge_keeps_the_null_that_removes_a_field() {
     let line = r#"{"id":"a","name":null}"#;
     check(line, "--key-field id --merge", Some(SCHEMA), r#"a {"name":null}"#);
