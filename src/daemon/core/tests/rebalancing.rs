@@ -387,6 +387,22 @@ fn a_merge_gets_rid_of_a_stray_learner() {
 }
 
 #[test]
+fn a_merge_names_the_node_that_it_waits_for() {
+    let mut cluster = Cluster::settled(3);
+    let left = cluster.campaign();
+    let right = cluster.split_service("campaign", "m");
+    cluster.run(100);
+    let down = NodeId(2);
+    let away = cluster.nodes.remove(&down).unwrap();
+    cluster.run(100);
+    let merge = cluster.start(7, Goal::Merge { left, right }, None).unwrap();
+    cluster.run(50);
+    assert_eq!(cluster.op(&merge).limited_by, format!("{down}, which is down"));
+    cluster.nodes.insert(down, away);
+    assert_eq!(cluster.until_over(&merge).op.state, OpState::Done);
+}
+
+#[test]
 fn a_scatter_names_the_operation_that_it_yields_to() {
     let mut cluster = Cluster::lopsided(&[]);
     let [left, right] = ["b", "d"].map(|key| cluster.map_of(1).find(&Position::new("campaign", key)).unwrap().id);

@@ -176,6 +176,7 @@ impl Seen<'_> {
     pub(super) fn limit_of(&self, op: &Op, tasks: usize, blocked: usize, left: u64) -> String {
         match op.state {
             OpState::Running if blocked > 0 && tasks == 0 => "blocked".to_owned(),
+            OpState::Running if let Some(node) = self.down_for_merge(&op.goal) => format!("{node}, which is down"),
             OpState::Running if tasks > 0 => self.protecting(op).unwrap_or_else(|| {
                 self.busiest()
                     .filter(|(_, busy)| *busy >= op.pace.copies_per_node())
@@ -190,6 +191,19 @@ impl Seen<'_> {
             OpState::Paused => "paused".to_owned(),
             _ => String::new(),
         }
+    }
+
+    /// A merge needs every replica of both shards.
+    fn down_for_merge(&self, goal: &Goal) -> Option<NodeId> {
+        let &Goal::Merge { left, right } = goal else {
+            return None;
+        };
+        let shards = [self.map.shard(left)?, self.map.shard(right)?];
+        let mut nodes = shards
+            .iter()
+            .flat_map(|shard| &shard.replicas)
+            .map(|replica| replica.node);
+        nodes.find(|&node| !self.is_up(node))
     }
 
     /// The operation to which a scatter leaves one of its shards.
