@@ -38,7 +38,7 @@ pub struct ServiceArgs {
     /// Merge adjacent shards whose combined size is below this; 0 disables merging
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     merge_size: Option<u64>,
-    /// Minimum number of shards
+    /// Number of shards at which automatic merging stops
     #[arg(long, value_name = "COUNT")]
     min_shards: Option<u32>,
     /// Split into this many even ranges of the keys that `post` generates; existing boundaries stay

@@ -307,14 +307,17 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     }
     let merged = match sizes.merge_bytes {
         0 => "never merged by themselves".to_owned(),
-        bytes => format!("merged below {}", size(bytes)),
+        bytes => format!(
+            "merged below {} while there are more than {}",
+            size(bytes),
+            sizes.min_shards
+        ),
     };
     text += &format!(
-        "shards    {}, {} each; split at {}, {merged}, never fewer than {}\n",
+        "shards    {}, {} each; split at {}, {merged}\n",
         known.shards.len(),
         copies(info.replicas),
         known.split_at(),
-        sizes.min_shards
     );
     if known.order() == KeyOrder::Hashed {
         text += "keys      hashed: listings go shard by shard, not in key order\n";
