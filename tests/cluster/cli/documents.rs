@@ -95,7 +95,7 @@ fn documents(home: &Sandbox, name: &str) -> Vec<Printed> {
         if !err.is_empty() && !is_usual {
             add(err);
         }
-        let is_list = found.last().is_some_and(|printed| printed.document["items"].is_array());
+        let is_list = serde_json::from_str::<Value>(out).is_ok_and(|document| document["items"].is_array());
         if is_read && *code == 0 && !line.contains("--columns") {
             match is_list {
                 true => check_plain(home, &line),
@@ -211,9 +211,7 @@ const SCHEMAS: &str = "docs/reference/schemas/isxctl.json";
 
 /// Every command prints documents that the schemas describe. `ISX_UPDATE=1` drafts the entries of new documents and commands. It never
 /// changes an existing entry: those are contracts, edited by hand.
-#[test]
-#[ignore = "slow"]
-fn every_command_prints_documents_of_its_schema() {
+fn check_documents() {
     let scripts = [
         "alone",
         "entities",
@@ -297,4 +295,12 @@ fn every_command_prints_documents_of_its_schema() {
     found.dedup();
     assert!(found.is_empty(), "{}", found.join("\n"));
     assert!(without.is_empty(), "{SCHEMAS} has no schema for {without:?}");
+}
+
+mod sweep {
+    #[test]
+    #[ignore = "sweep"]
+    fn every_command_prints_documents_of_its_schema() {
+        super::check_documents();
+    }
 }
