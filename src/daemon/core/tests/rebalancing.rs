@@ -403,6 +403,35 @@ fn a_merge_names_the_node_that_it_waits_for() {
 }
 
 #[test]
+fn a_waiting_merge_lets_a_dead_node_leave() {
+    // The node dies before the merge starts, or before the conductor has noticed the death.
+    for ticks in [100, 0] {
+        let mut cluster = Cluster::settled(4);
+        let left = cluster.campaign();
+        let right = cluster.split_service("campaign", "m");
+        cluster.run(100);
+        let holds = |node: &NodeId| cluster.map_of(1).shard(left).unwrap().replica_on(*node).is_some();
+        let node = [NodeId(2), NodeId(4)].into_iter().find(holds).unwrap();
+        cluster.nodes.remove(&node);
+        cluster.run(ticks);
+        let merge = cluster.start(7, Goal::Merge { left, right }, None).unwrap();
+        cluster.run(100);
+        let replicas = cluster.map_of(1).shards_on_host(node).count() as u64;
+        let leave = cluster.start(8, Goal::Leave { node }, None).unwrap();
+        assert!(leave.total >= replicas, "{} steps for {replicas} replicas", leave.total);
+        cluster.run(100);
+        let steps = cluster.op(&leave).steps;
+        let is_moved = |shard| {
+            steps
+                .iter()
+                .any(|step| step.starts_with(&format!("{shard} {node} -> ")))
+        };
+        assert!(is_moved(left) || is_moved(right), "{steps:?}");
+        assert_eq!(cluster.op(&merge).op.state, OpState::Running);
+    }
+}
+
+#[test]
 fn a_scatter_names_the_operation_that_it_yields_to() {
     let mut cluster = Cluster::lopsided(&[]);
     let [left, right] = ["b", "d"].map(|key| cluster.map_of(1).find(&Position::new("campaign", key)).unwrap().id);

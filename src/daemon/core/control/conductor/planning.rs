@@ -161,6 +161,7 @@ impl Conductor {
                             || ledger.tasks.contains_key(&r.id)
                             || l.settled_nodes().is_none()
                             || r.settled_nodes().is_none()
+                            || see.down_node_of(l).is_some()
                             || self.needs_repair(see, l)
                             || self.needs_repair(see, r)
                             || l.is_frozen(see.clock.wall_ms)

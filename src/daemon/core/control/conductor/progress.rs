@@ -193,17 +193,12 @@ impl Seen<'_> {
         }
     }
 
-    /// A merge needs every replica of both shards.
+    /// A merge takes place on the left shard's nodes, and needs all of them.
     fn down_for_merge(&self, goal: &Goal) -> Option<NodeId> {
-        let &Goal::Merge { left, right } = goal else {
+        let &Goal::Merge { left, .. } = goal else {
             return None;
         };
-        let shards = [self.map.shard(left)?, self.map.shard(right)?];
-        let mut nodes = shards
-            .iter()
-            .flat_map(|shard| &shard.replicas)
-            .map(|replica| replica.node);
-        nodes.find(|&node| !self.is_up(node))
+        self.down_node_of(self.map.shard(left)?)
     }
 
     /// The operation to which a scatter leaves one of its shards.

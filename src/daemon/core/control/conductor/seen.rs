@@ -160,6 +160,12 @@ impl<'a> Seen<'a> {
         node == self.config.node || self.heard(node).is_some_and(is_recent)
     }
 
+    /// A node that has a replica of the shard and is down.
+    pub(super) fn down_node_of(&self, shard: &ShardDescriptor) -> Option<NodeId> {
+        let mut nodes = shard.replicas.iter().map(|replica| replica.node);
+        nodes.find(|&node| !self.is_up(node))
+    }
+
     /// What a node's disk is like; well where nothing is known to the contrary.
     pub(super) fn disk_of(&self, node: NodeId) -> DiskHealth {
         self.nodes.get(&node).map(|seen| seen.disk).unwrap_or_default()

@@ -305,12 +305,13 @@ impl Conductor {
             None if self.needs_repair(see, left) || self.needs_repair(see, right) => Next::End,
             None if left.is_frozen(see.clock.wall_ms) || right.is_frozen(see.clock.wall_ms) => Next::End,
             None if left.range.end != right.range.start || left.settled_nodes() != right.settled_nodes() => Next::End,
+            // A waiting task would keep the replicas on a node that is down, even if that node is to leave.
+            None if see.down_node_of(left).is_some() => Next::End,
             None => {
-                // A seal stops the shard: not before every replica that has to confirm it is there and has all entries.
-                let absent = right.replicas.iter().find(|replica| !see.is_up(replica.node));
+                // A seal stops the shard: not before every replica that has to confirm it has all entries.
                 let load = self.loads.get(&right.id);
                 let is_behind = load.is_some_and(|(_, load)| !load.behind.is_empty());
-                if absent.is_some() || is_behind || left.is_joint() || right.is_joint() || left.sealed.is_some() {
+                if is_behind || left.is_joint() || right.is_joint() || left.sealed.is_some() {
                     return Next::Wait;
                 }
                 ask(Request::FreezeShard {
