@@ -72,6 +72,7 @@ mod slow {
 mod sweep {
     scenarios! { "sweep":
         remedies_for_machines_faults = "remedies" "full_disk slow_disk wrong_clock cut_link stopped_process damaged_copy no_signer";
+        a_dead_node_leaves_beside_a_merge = "remedies" "merge_beside_a_dead_node";
         predictions_agree_with_runs = "predictions" "refusals drop_with_open_messages removal_of_signer";
         a_rate_holds_over_all_nodes = "quotas" "rate scoped_user scoped_messages";
         quotas_survive_a_restore = "quotas" "restored";

@@ -37,6 +37,19 @@ paused_operation() {
     follow; await idle; resolved
 }
 
+# The wait is shorter than `heal-after`, so the node does not count as lost.
+merge_beside_a_dead_node() {
+    isxctl rebalance auto off --yes; isxctl dev add --zone b; await serving
+    isxctl dev kill n2; await 'finding NODE_DOWN'
+    isxctl shard merge s-1 s-2 --yes --no-wait
+    await 'isxctl op show "$(newest_op merge)" | grep "n2, which is down"'
+    isxctl node leave n2 --confirm n2 --no-wait
+    await idle
+    says 'done' isxctl op list --all -o plain --columns STATE --filter KIND=merge
+    says 'done' isxctl op list --all -o plain --columns STATE --filter KIND=leave
+    says spring isxctl campaign get c-1 --timeout 60s
+}
+
 forgotten_drain() {
     isxctl node drain n2 --yes
     diagnosed n2 DRAINED '^isxctl'
