@@ -49,7 +49,7 @@ pub(crate) struct Environment {
     /// Whether the command may have changed files or processes of this machine.
     changes_here: Cell<bool>,
     /// See [`Self::warn`].
-    warnings: RefCell<Vec<&'static str>>,
+    warnings: RefCell<Vec<String>>,
 }
 
 /// Shows a line of progress or a warning.
@@ -541,17 +541,17 @@ impl Environment {
     }
 
     /// With JSON or YAML, the warning waits until the command has succeeded, so that an error stays the only document on standard error.
-    pub(crate) fn warn(&self, text: &'static str) {
+    pub(crate) fn warn(&self, text: &str) {
         match self.format() {
             _ if self.global.watch.is_some() => {}
-            Format::Json | Format::Yaml => self.warnings.borrow_mut().push(text),
+            Format::Json | Format::Yaml => self.warnings.borrow_mut().push(text.to_owned()),
             _ => self.say_in_any_format(text),
         }
     }
 
     pub(crate) fn say_deferred_warnings(&self) {
         for text in self.warnings.take() {
-            self.say_in_any_format(text);
+            self.say_in_any_format(&text);
         }
     }
 

@@ -74,12 +74,17 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
     let client = env.connect().await?;
     match command {
         RuleCommand::List => {
-            let (rules, _) = told(&client, Request::Question(Question::Rules)).await?;
+            let (mut rules, _) = told(&client, Request::Question(Question::Rules)).await?;
+            let set = rules.iter().filter(|rule| rule.is_set);
+            let scopes = Vec::from_iter(set.map(|rule| (rule.name.clone(), rule.scope.clone())));
+            mark_shadowed(&mut rules, &scopes);
             list(env, &rules)
         }
         RuleCommand::Check { rule } => {
-            let rule = merged(&current_map(env, &client).await?, &rule);
-            check(env, &client, &rule, false).await
+            let map = current_map(env, &client).await?;
+            let rule = merged(&map, &rule);
+            warn_of_ties(env, &map, &rule);
+            check(env, &client, &map, &rule, false).await
         }
         RuleCommand::Set {
             rule,
@@ -89,6 +94,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
             let map = current_map(env, &client).await?;
             let before = map.policy.rules.get(&rule.name).cloned();
             let rule = merged(&map, &rule);
+            warn_of_ties(env, &map, &rule);
             if before.as_ref() == Some(&rule) {
                 return env.print("nothing to change\n");
             }
@@ -103,7 +109,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
             };
             order_it(&client, order.clone()).await.map_err(can_be_meant)?;
             if dry_run {
-                return check(env, &client, &rule, even_if_unmet).await;
+                return check(env, &client, &map, &rule, even_if_unmet).await;
             }
             agree(env, &map, before.as_ref(), Some(&rule))?;
             order_it(&client, order).await.map_err(can_be_meant)?;
@@ -216,8 +222,8 @@ fn none() -> Vec<(&'static str, String)> {
         .to_vec()
 }
 
-async fn check(env: &Environment, client: &Client, rule: &PlacementRule, even_if_unmet: bool) -> Ended {
-    let (rules, blockers) = told(client, Request::Question(Question::CheckRule(rule.clone()))).await?;
+async fn check(env: &Environment, client: &Client, map: &MapView, rule: &PlacementRule, even_if_unmet: bool) -> Ended {
+    let (mut rules, blockers) = told(client, Request::Question(Question::CheckRule(rule.clone()))).await?;
     if !blockers.is_empty() && !even_if_unmet {
         let mut error = CtlError::new(
             exit::REFUSED,
@@ -234,7 +240,35 @@ async fn check(env: &Environment, client: &Client, rule: &PlacementRule, even_if
         error.blockers = blockers;
         return Err(error);
     }
+    let scopes = Vec::from_iter(map.policy.rules.values().map(|rule| (rule.name.clone(), rule.scope())));
+    mark_shadowed(&mut rules, &scopes);
     list(env, &rules)
+}
+
+/// Rules are not combined: of those with the same scope, only the first by name applies.
+fn warn_of_ties(env: &Environment, map: &MapView, rule: &PlacementRule) {
+    let is_tied = |other: &&PlacementRule| {
+        other.name != rule.name && (&other.service, &other.prefix) == (&rule.service, &rule.prefix)
+    };
+    if let Some(other) = map.policy.rules.values().find(is_tied) {
+        let (first, last) = ((&other.name).min(&rule.name), (&other.name).max(&rule.name));
+        env.warn(&format!(
+            "warning: the rules `{first}` and `{last}` have the same scope, so `{last}` has no effect; put all settings in one rule"
+        ));
+    }
+}
+
+/// The directory counts a rule that no shard follows as met. `scopes` has the name and the scope of each rule, in the order of names.
+fn mark_shadowed(rules: &mut [RuleView], scopes: &[(String, String)]) {
+    for rule in rules.iter_mut().filter(|rule| rule.is_set && rule.shards == 0) {
+        if let Some((first, _)) = scopes
+            .iter()
+            .find(|(name, scope)| *scope == rule.scope && *name < rule.name)
+        {
+            rule.now = (false, format!("no: the rule {first} applies instead"));
+            (rule.after_node, rule.after_zone) = ((false, "no".to_owned()), (false, "no".to_owned()));
+        }
+    }
 }
 
 fn list(env: &Environment, rules: &[RuleView]) -> Ended {
