@@ -10,6 +10,9 @@ use isx_protocol::lanes::LANES_MAX;
 
 /// `auto` starts no lane with less memory than this.
 const AUTO_BYTES_MIN: u64 = 2 * Memory::BYTES_MIN;
+/// The allocator keeps freed pages for a second, which adds tens of MiB in a busy lane. An eighth of a lane's memory is reserved for that,
+/// up to this size.
+const RESERVE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Clone, Copy)]
 pub(in crate::shell) struct Plan {
@@ -52,7 +55,9 @@ impl Plan {
 
     /// While surplus lanes drain, their minimum can take the node over its budget.
     pub(in crate::shell) fn memory_per_lane(self) -> Memory {
-        Memory::of((self.memory_bytes / u64::from(self.threads)).max(Memory::BYTES_MIN))
+        let bytes = self.memory_bytes / u64::from(self.threads);
+        let reserve = (bytes / 8).min(RESERVE_BYTES_MAX);
+        Memory::of((bytes - reserve).max(Memory::BYTES_MIN))
     }
 }
 
@@ -79,7 +84,16 @@ fn auto_fits_the_cpus_and_the_memory() {
 
 #[test]
 fn the_lanes_share_the_memory() {
-    assert_eq!(Plan::new(2, 4, 4 << 30).memory_per_lane(), Memory::of(1 << 30));
+    for (threads, mib, lane_mib) in [
+        (4, 4_096, 960),
+        (1, 512, 448),
+        (2, 512, 224),
+        (1, 128, 128),
+        (2, 128, 128),
+    ] {
+        let plan = Plan::new(1, threads, mib << 20);
+        assert_eq!(plan.memory_per_lane(), Memory::of(lane_mib << 20), "{plan:?}");
+    }
     assert_eq!(Plan::new(1, 1, 256 << 30).memory_bytes, Memory::BYTES_MAX);
     assert_eq!(Plan::new(2, 2, 256 << 30).memory_bytes, 2 * Memory::BYTES_MAX);
 }
