@@ -360,6 +360,11 @@ pub(crate) async fn ask(client: &Client, request: Request) -> Result<Response, C
     Ok(client.request(request).await?)
 }
 
+/// Whether an entity has existed and is missing now. Unlike a key that was never used, such a parent deletes or detaches a new child.
+pub(crate) async fn is_deleted(client: &Client, service: &str, key: &str) -> Result<bool, ClientError> {
+    Ok(client.get(service, key).await?.is_none() && !client.history(service, key).await?.is_empty())
+}
+
 /// Asks for a change of moderate danger. It is tried first: what can't be done is said before the operator is asked for consent.
 pub(crate) async fn change(
     env: &Environment,

@@ -41,6 +41,37 @@ fn deleted_documents_return_with_their_links_and_spent_budgets() {
 
 #[test]
 #[ignore = "slow"]
+fn a_child_is_not_restored_into_the_cascade_of_a_deleted_parent() {
+    let script = r#"
+        new_cluster a 1
+        echo 'service = "shelf"
+              child_relation.books = { service = "book", on_delete = "cascade" }
+              child_relation.lamps = { service = "lamp", on_delete = "detach" }' > shelf.toml
+        for child in book lamp; do printf 'service = "%s"\nparent_relation.shelf.service = "shelf"' $child > $child.toml; done
+        isxctl schema apply --create -f{shelf,book,lamp}.toml --timeout 60s
+        isxctl entity shelf put old --wait children --data '{"books":[{"key":"moved"},{"key":"gone"}],"lamps":[{"key":"l"}]}'
+        await delivered; isxctl backup create --to b
+        isxctl entity shelf put new --data {}
+        isxctl entity book patch moved --set shelf=new; await delivered
+        isxctl entity shelf delete old --yes --wait children; await delivered
+        isxctl entity lamp delete l --yes
+
+        says 'refused +2 that cannot be written' isxctl restore plan --from b --service book
+        fails 10 'book/moved +its parent shelf/old is deleted' isxctl restore run --from b --service book --yes
+        says 'missing +1 created' isxctl restore run --from b --service lamp --yes
+        await delivered
+        says '"new"' isxctl entity book get moved
+        says '^\{\}$' isxctl entity lamp get l -o plain
+
+        says 'missing +2 to be created' isxctl restore plan --from b --service book --service shelf
+        says 'changed +1 overwritten' isxctl restore run --from b --service book --service shelf --yes
+        await delivered
+        for book in moved gone; do says '"old"' isxctl entity book get $book; done"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_timer_whose_message_is_parked_does_not_fire_again() {
     let script = r#"
         new_cluster a 1

@@ -14,6 +14,7 @@ use isx_protocol::tentative::Stage;
 use isx_protocol::timer::{Schedule, reason_prefix};
 use isx_state::entity::timers::schedule::{NamedTimer, Stage as TimerStage};
 
+use super::parents::Parents;
 use super::timers::{self, TimerCounts};
 use crate::backup::Link;
 use crate::error::CtlError;
@@ -86,7 +87,7 @@ impl Restorer<'_> {
         self.link.client.request_within(request, self.link.patience).await
     }
 
-    pub(super) async fn restore(&self, saved: &Saved) -> Result<Outcome, CtlError> {
+    pub(super) async fn restore(&self, saved: &Saved, parents: &Parents) -> Result<Outcome, CtlError> {
         let plain = |verdict, detail: &str| {
             Ok(Outcome {
                 verdict,
@@ -128,6 +129,10 @@ impl Restorer<'_> {
                 differing_fields(&live.document, &saved.document),
             ),
         };
+        if let Some(parent) = parents.deleted(&self.link.client, &saved.document).await? {
+            let why = format!("its parent {parent} is deleted, and would delete it; restore the parent first");
+            return plain(Verdict::Refused, &why);
+        }
         // A missing entity is restored whatever waits for it. Otherwise a handler would create it anew, without its state.
         let live = match verdict {
             Verdict::Changed => inbox(&self.link.client, &service, &key, 0).await?,

@@ -5,7 +5,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use isx_protocol::key::{KeyOrder, Position, check_service, even_hashes};
-use isx_protocol::schema::{Schema, index};
+use isx_protocol::schema::{ParentRelation, Schema, index};
 use isx_protocol::shard_map::Membership;
 use isx_state::backup::Survey;
 use isx_state::backup::manifest::{Catalog, Manifest, Shard};
@@ -13,6 +13,7 @@ use isx_state::backup::record::{Data, Entity};
 
 use super::Selection;
 use super::document::{Outcome, Restorer, Saved, Verdict};
+use super::parents::{Parents, cascades_to};
 use super::timers::TimerCounts;
 use crate::backup::{Link, Repository, invalid};
 use crate::command::backup::heading;
@@ -43,6 +44,7 @@ struct Report {
     timers: TimerCounts,
     /// Entities that are written, and had waiting or parked messages in the backup.
     inboxes: u64,
+    parents: Parents,
 }
 
 struct Job<'a> {
@@ -246,6 +248,16 @@ impl Job<'_> {
             let service = self.selection.target.as_deref().unwrap_or(shard.range.service());
             let schema = schema_of(self.target, service);
             let pools = schema.as_ref().map_or(&[][..], |schema| &schema.pools);
+            let cascades = |relation: &&ParentRelation| {
+                schema_of(self.target, &relation.service)
+                    .is_some_and(|parent| cascades_to(&parent).any(|child| child == service))
+            };
+            report.parents.cascading = schema
+                .iter()
+                .flat_map(|schema| &schema.parents)
+                .filter(cascades)
+                .cloned()
+                .collect();
             let restorer = Restorer {
                 link: self.link,
                 service,
@@ -326,8 +338,13 @@ impl Job<'_> {
 
 impl Report {
     async fn add_all(&mut self, restorer: Restorer<'_>, batch: &[Saved]) -> Result<(), CtlError> {
+        let plans_parents = restorer.is_plan
+            && restorer
+                .schema
+                .is_some_and(|schema| cascades_to(schema).next().is_some());
+        let mut planned = Vec::new();
         let mut outcomes = stream::iter(batch)
-            .map(|saved| restorer.restore(saved))
+            .map(|saved| restorer.restore(saved, &self.parents))
             .buffered(IN_FLIGHT)
             .zip(stream::iter(batch));
         while let Some((outcome, saved)) = outcomes.next().await {
@@ -345,7 +362,12 @@ impl Report {
             if listed.len() < LISTED.0 && ![Verdict::Same, Verdict::Kept].contains(&verdict) {
                 listed.push((format!("{}/{}", restorer.service, saved.key), detail));
             }
+            if plans_parents && verdict == Verdict::Missing {
+                planned.push(Position::new(restorer.service, &saved.key));
+            }
         }
+        drop(outcomes);
+        self.parents.planned.extend(planned);
         Ok(())
     }
 

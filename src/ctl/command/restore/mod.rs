@@ -2,6 +2,7 @@
 pub(super) mod document;
 pub(super) mod documents;
 pub(super) mod exact;
+mod parents;
 pub(super) mod remaining;
 pub(super) mod source;
 pub(super) mod timers;

@@ -15,7 +15,7 @@ use isx_protocol::schema::Document;
 use super::job::Job;
 use super::select::{Finding, Verdict};
 use crate::error::CtlError;
-use crate::link::unexpected;
+use crate::link::{is_deleted, unexpected};
 use crate::render::text::counted;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -199,8 +199,7 @@ impl Job<'_> {
                 [&finding.current, &finding.target].map(|at| text_of(at.document.as_ref(), &relation.field));
             if let Some(parent) = then.filter(|then| now.as_ref() != Some(then))
                 && planned(&relation.service, &parent) != Some(Verdict::Create)
-                && self.client.get(&relation.service, &parent).await?.is_none()
-                && !self.client.history(&relation.service, &parent).await?.is_empty()
+                && is_deleted(self.client, &relation.service, &parent).await?
             {
                 return Ok(Some((
                     Verdict::Refused,
