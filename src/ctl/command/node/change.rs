@@ -22,7 +22,7 @@ use isx_protocol::id::{NodeId, RequestId};
 use isx_protocol::op::{Goal, Intent, NodeChange};
 use isx_protocol::operator::Order;
 use isx_protocol::request::{Request, Response};
-use isx_protocol::shard_map::NodeInfo;
+use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_protocol::token::Allowed;
 use isx_protocol::units::{MAINTENANCE, TOKEN_TTL};
 
@@ -166,7 +166,10 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
             let undo = command!("isxctl node stay {}", name);
             run_op(env, &client, Goal::Replace { old, new }, &start, Some(undo)).await
         }
-        NodeVerb::Undrain { node } => change(env, &client, find(&node)?, NodeChange::Undrain).await,
+        NodeVerb::Undrain { node } => {
+            let answer = ask(&client, changed(find(&node)?.0, NodeChange::Undrain)).await?;
+            print_node(env, unless_leaving(answer)?)
+        }
         NodeVerb::Stay { node } => change(env, &client, find(&node)?, NodeChange::Stay).await,
         NodeVerb::Forget { node } => {
             let found = find(&node)?;
@@ -260,6 +263,20 @@ async fn admit(env: &Environment, client: &Client, node: (NodeId, String), yes: 
     }
 }
 
+/// The directory accepts an undrain of a leaving node, but the node still leaves.
+fn unless_leaving(answer: Response) -> Result<Response, CtlError> {
+    match answer {
+        Response::Registered(info) if info.membership == Membership::Leaving => {
+            let text = format!(
+                "{} is leaving the cluster, and `node undrain` does not stop that",
+                info.name
+            );
+            Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl node stay {}", info.name)))
+        }
+        answer => Ok(answer),
+    }
+}
+
 async fn change(env: &Environment, client: &Client, node: (NodeId, String), change: NodeChange) -> Ended {
     print_node(env, ask(client, changed(node.0, change)).await?)
 }
@@ -305,4 +322,14 @@ fn print_node(env: &Environment, answer: Response) -> Ended {
         }
         _ => Err(unexpected()),
     }
+}
+
+#[test]
+fn an_undrain_of_a_leaving_node_is_refused() {
+    let mut info = link::sample::cluster().nodes[0].clone();
+    assert!(unless_leaving(Response::Registered(info.clone())).is_ok());
+    info.membership = Membership::Leaving;
+    let error = unless_leaving(Response::Registered(info)).unwrap_err();
+    assert_eq!(error.exit, exit::REFUSED);
+    assert_eq!(error.next, ["isxctl node stay n1"]);
 }
