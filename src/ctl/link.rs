@@ -28,6 +28,7 @@ use crate::roll_call;
 use isx_client::{Client, ClientError};
 use isx_health::{ServiceError, Survey};
 use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::key::Position;
 use isx_protocol::op::Intent;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
@@ -363,6 +364,33 @@ pub(crate) async fn ask(client: &Client, request: Request) -> Result<Response, C
 /// Whether an entity has existed and is missing now. Unlike a key that was never used, such a parent deletes or detaches a new child.
 pub(crate) async fn is_deleted(client: &Client, service: &str, key: &str) -> Result<bool, ClientError> {
     Ok(client.get(service, key).await?.is_none() && !client.history(service, key).await?.is_empty())
+}
+
+/// The confirmed amount of each pool of one entity.
+pub(crate) async fn confirmed_amounts(
+    client: &Client,
+    service: &str,
+    key: &str,
+) -> Result<BTreeMap<String, i64>, ClientError> {
+    let from = Position::new(service, key);
+    // The first page has all pools of the entity.
+    let request = Request::Ledger {
+        to: from.successor(),
+        from,
+        resume: Default::default(),
+        limit: 1,
+    };
+    let Response::Ledger(page) = client.request(request).await? else {
+        return Err(ClientError::Unexpected {
+            node: "a node".to_owned(),
+            asked: "ledger",
+        });
+    };
+    Ok(page
+        .pools
+        .into_iter()
+        .map(|pool| (pool.resource, pool.confirmed))
+        .collect())
 }
 
 /// Asks for a change of moderate danger. It is tried first: what can't be done is said before the operator is asked for consent.

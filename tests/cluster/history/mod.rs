@@ -22,6 +22,7 @@ fn versions_are_read_reverted_undone_and_erased() {
         "undo_actions",
         "undo_past_deletes",
         "undo_around_timers_and_erasures",
+        "incomplete_repairs",
     ];
     for step in ["family", "earlier_versions", "scopes"].into_iter().chain(undos) {
         run(&home, step);

@@ -292,6 +292,38 @@ undo_around_timers_and_erasures() {
     fails 5 'reaches back to' isxctl entity ad get ended --version 1
 }
 
+incomplete_repairs() {
+    printf '%s\n' 'service = "room"' 'fields.seats = { type = "integer" }' 'pool.seats = {}' 'handler.close = {}' \
+        'child_relation.desks = { service = "desk", on_delete = "cascade" }' > room.toml
+    printf '%s\n' 'service = "desk"' 'parent_relation.room.service = "room"' > desk.toml
+    isxctl schema apply --create -f room.toml -f desk.toml
+    for service in room desk; do isxctl service set $service --keep-history 1d; done
+    room() { isxctl entity room "$@"; }
+
+    room put r --data '{"desks":[{"key":"erased"},{"key":"kept"}]}' --wait children
+    room delete r --yes --wait children
+    isxctl entity desk put unrelated --data '{"room":"other"}'
+    for key in erased unrelated; do isxctl entity desk history $key --erase --yes; done
+    fails 10 'desk/erased +its older history was erased' room revert r --to 1 --dry-run
+    fails 10 '"incomplete": 1,' room revert r --to 1 --yes -o json
+    isxctl entity desk get kept
+
+    for key in buyer sold timed plain; do room put $key --data '{"seats":10}'; done
+    isxctl activity reserve room/buyer room/sold --resource seats --amount 4 --deadline 1h
+    isxctl activity confirm room/buyer room/sold 1
+    room commit timed --data '{"timers":[{"name":"t","action":"close","afterSeconds":3600}]}'
+    await delivered
+    local start=$(now)
+    for key in sold timed plain; do as importer entity room delete $key --yes; room put $key --data '{"seats":10}'; done
+    for key in sold timed; do
+        fails 10 "room/$key +created again without" isxctl undo --by importer --since "$start" --service room --yes
+        room revert $key --at "$start" --yes
+    done
+    says '3 already as before' isxctl undo --by importer --since "$start" --service room --yes
+    says '4 confirmed' isxctl activity ledger --of room/sold
+    says '^t$' room timers timed -o name
+}
+
 # The command that an interrupted undo prints must cover the writes that were under way.
 interrupt_an_undo() {
     records 3000 '{"name":"right"}' | isxctl campaign import - -q > /dev/null

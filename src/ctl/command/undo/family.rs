@@ -163,6 +163,19 @@ impl Job<'_> {
         }
     }
 
+    /// Whether an entity exists, and names only parents that stay as they are.
+    pub(super) async fn has_other_parent(&self, service: &str, key: &str) -> Result<bool, CtlError> {
+        let document = self.client.get(service, key).await?.map(|child| child.document);
+        let relations = self.schemas.get(service).into_iter().flat_map(|schema| &schema.parents);
+        let mut named = relations.map(|relation| {
+            Some(Position::new(
+                &relation.service,
+                &text_of(document.as_ref(), &relation.field)?,
+            ))
+        });
+        Ok(named.all(|parent| parent.is_some_and(|parent| !self.parents.borrow().contains_key(&parent))))
+    }
+
     /// Whether a message changes only a child's document, which can go back with its parent.
     pub(super) fn is_for_child(&self, service: &str, sent: &SentMessage) -> bool {
         let receiver = self.schemas.get(sent.to.parts().0);

@@ -20,7 +20,7 @@ use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use isx_protocol::schema::Schema;
 use isx_protocol::timer::Timer;
 use isx_protocol::units::instant_text;
-use isx_state::entity::timers::schedule::NamedTimer;
+use isx_state::entity::timers::schedule::{NamedTimer, Stage};
 
 use super::cleared::declared_timers;
 use super::report::Report;
@@ -31,7 +31,7 @@ use crate::command::restore::timers;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::unexpected;
+use crate::link::{confirmed_amounts, unexpected};
 use crate::render::text::now_ms;
 
 const IN_FLIGHT: usize = 256;
@@ -55,7 +55,7 @@ pub(super) struct Job<'a> {
     /// After a signal or an error, the pass finishes the entities that it has begun, so that the report has all its writes.
     is_stopping: Cell<bool>,
     pub(super) report: RefCell<Report>,
-    parents: RefCell<Parents>,
+    pub(super) parents: RefCell<Parents>,
     /// In a plan, what would have become of each entity that has a relation.
     pub(super) planned: RefCell<BTreeMap<Position, Verdict>>,
 }
@@ -240,6 +240,11 @@ impl<'a> Job<'a> {
             if has_relations && self.env.only_tries() {
                 self.planned.borrow_mut().insert(entity.clone(), finding.verdict);
             }
+            // This comes after the parents are noted, because the entity's children can go back all the same.
+            if finding.verdict == Verdict::Same && self.lacks_removed_state(service, key, &finding).await? {
+                let why = "created again without the confirmed amounts or timers that its delete removed";
+                (finding.verdict, finding.detail) = (Verdict::ChangedSince, why.to_owned());
+            }
             if !is_postponed {
                 self.report.borrow_mut().add(&entity, &finding);
             }
@@ -290,7 +295,7 @@ impl<'a> Job<'a> {
             };
             if is_complete || page.next.is_none() {
                 let (has_versions, finding) = (examination.has_versions(), examination.finish(is_complete, now_ms()));
-                if finding.is_none() && !is_complete && self.revert.is_none() {
+                if finding.is_none() && !is_complete && !matches!(selection, Selection::Versions(..)) {
                     self.list_if_erased(service, key, selection, (page.version, has_versions))
                         .await?;
                 }
@@ -315,7 +320,8 @@ impl<'a> Job<'a> {
                     version,
                     self.client.get_at(service, key, At::Version(version)).await?.updated_ms,
                 );
-        if is_lost {
+        let is_revert = matches!(selection, Selection::Cascades { .. });
+        if is_lost && !(is_revert && self.has_other_parent(service, key).await?) {
             (self.report.borrow_mut()).skip(&Position::new(service, key), Verdict::Incomplete, ERASED);
         }
         Ok(())
@@ -370,16 +376,13 @@ impl<'a> Job<'a> {
             Saved::new(key, document, finding.target.expires_ms),
         );
         if let Some(version) = finding.cleared.pools.delete {
-            let is_pool =
-                |name: &String| schema.is_some_and(|schema| schema.pools.iter().any(|pool| pool.field == *name));
             let spent = self.removed(service, key, version).await?.spent;
-            (saved.spent, finding.lost_pools) = spent.into_iter().partition(|(name, _)| is_pool(name));
+            (saved.spent, finding.lost_pools) = spent.into_iter().partition(|(name, _)| has_pool(schema, name));
         }
         if let Some(version) = finding.cleared.timers.delete {
             let removed = self.removed(service, key, version).await?;
             finding.has_lost_timer = removed.has_timer_message;
-            let timers = removed.timers.map(|row| codec::decode(&row)).transpose();
-            saved.timers = timers.map_err(|_| unexpected())?.unwrap_or_default();
+            saved.timers = timers_of(&removed)?;
         }
         if let Some(schema) = schema.filter(|_| self.revert == Some(true)) {
             (saved.timers).retain(|named| named.is_declared || schema.check_timer(&named.timer).is_ok());
@@ -400,6 +403,32 @@ impl<'a> Job<'a> {
         Ok(change(&saved, true, parts))
     }
 
+    /// Whether an entity that has its earlier document again still lacks what a selected delete removed.
+    async fn lacks_removed_state(&self, service: &str, key: &str, finding: &Finding) -> Result<bool, CtlError> {
+        let Some(version) = finding.delete.filter(|_| finding.target.exists) else {
+            return Ok(false);
+        };
+        let (schema, mut removed) = (self.schemas.get(service), self.removed(service, key, version).await?);
+        if finding.cleared.timers.delete == Some(version) {
+            let mut saved = timers_of(&removed)?;
+            saved.retain(|named| !named.is_declared && named.stage != Stage::Fired);
+            if !timers::restore(&saved, &[], schema, level::HISTORY)
+                .0
+                .parts()
+                .is_empty()
+            {
+                return Ok(true);
+            }
+        }
+        removed.spent.retain(|(name, _)| has_pool(schema, name));
+        if removed.spent.is_empty() {
+            return Ok(false);
+        }
+        // What was confirmed before a delete cannot be refunded, so a restored amount does not fall.
+        let amounts = confirmed_amounts(self.client, service, key).await?;
+        Ok((removed.spent.iter()).any(|(name, sum)| amounts.get(name).unwrap_or(&0) < sum))
+    }
+
     async fn removed(&self, service: &str, key: &str, version: u64) -> Result<Removed, CtlError> {
         let query = HistoryQuery::Removed { version };
         match self.client.query_history(service, key, query).await? {
@@ -407,4 +436,13 @@ impl<'a> Job<'a> {
             _ => Err(unexpected()),
         }
     }
+}
+
+fn has_pool(schema: Option<&Schema>, name: &str) -> bool {
+    schema.is_some_and(|schema| schema.pools.iter().any(|pool| pool.field == name))
+}
+
+fn timers_of(removed: &Removed) -> Result<Vec<NamedTimer>, CtlError> {
+    let timers = removed.timers.as_ref().map(|row| codec::decode(row)).transpose();
+    Ok(timers.map_err(|_| unexpected())?.unwrap_or_default())
 }

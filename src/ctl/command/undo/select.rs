@@ -83,8 +83,8 @@ struct Later {
     irreversible: Option<String>,
     /// The same, unless the entity is deleted.
     local: Option<String>,
-    /// Whether a selected change or an expiry has deleted the entity.
-    has_delete: bool,
+    /// The oldest version in which a selected change or an expiry has deleted the entity.
+    delete: Option<u64>,
     /// Whether `used` follows such a delete.
     is_used_after_delete: bool,
     cleared: Cleared,
@@ -97,7 +97,7 @@ struct Later {
 impl Later {
     fn add_effects(&mut self, entry: &TimelineEntry) {
         if entry.after.as_ref().is_some_and(|after| !after.exists) {
-            self.has_delete = true;
+            self.delete = Some(entry.id.version);
             self.is_used_after_delete = self.used.is_some();
         }
         for sent in (entry.event.sent.iter()).filter(|sent| !BOOKKEEPING.contains(&sent.action.as_str())) {
@@ -118,6 +118,8 @@ pub(super) struct Finding {
     pub(super) current: Revision,
     pub(super) target: Revision,
     pub(super) cleared: Cleared,
+    /// See [`Later::delete`].
+    pub(super) delete: Option<u64>,
     /// The schema's timers of the target that have fired, and must not fire again.
     pub(super) fired: Vec<Timer>,
     /// See [`Parents`].
@@ -273,14 +275,15 @@ impl<'a> Examination<'a> {
             (now, then) => now == then,
         };
         // With the same document, timers and pools can still differ, and the change of another can be overwritten.
-        let has_lost_state = target.exists && later.foreign.is_none() && (later.has_delete || later.local.is_some());
+        let has_lost_state =
+            target.exists && later.foreign.is_none() && (later.delete.is_some() || later.local.is_some());
         // A write of the earlier document, such as that of an interrupted undo, adds the defaults of today's schema.
         let rewritten = || schema?.with_defaults(target.document.as_ref()?);
         let has_same_document = current.document == target.document
             || current.exists && rewritten().is_some_and(|json| current.document == Some(json));
         let is_same = has_same_document && has_same_expiry && !has_lost_state && !later.is_interleaved;
         // A delete clears pools and timers, so others must not have relied on them since.
-        let is_cleared = current.exists && (!target.exists || later.has_delete) || later.is_used_after_delete;
+        let is_cleared = current.exists && (!target.exists || later.delete.is_some()) || later.is_used_after_delete;
         let obstacles = [
             (Verdict::Incomplete, (!is_complete).then(|| ERASED.to_owned())),
             (Verdict::SideEffects, later.irreversible),
@@ -320,6 +323,7 @@ impl<'a> Examination<'a> {
             current,
             target,
             cleared: later.cleared,
+            delete: later.delete,
             has_sent: was_undone || !later.sent.is_empty(),
             sent: later.sent,
             has_lost_timer: false,

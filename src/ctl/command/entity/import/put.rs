@@ -9,13 +9,13 @@ use tokio::sync::mpsc::Sender;
 
 use super::affected::{self, Losses};
 use super::children::{self, Child, StoredChildren};
+use crate::link::confirmed_amounts;
 use isx_client::{Client, ClientError};
 use isx_formats::Entity;
 use isx_protocol::commit::{Commit, Part};
 use isx_protocol::error::{Code, Proof, without_claims};
 use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Condition, Entity as Stored, Request, Response, Write};
+use isx_protocol::request::{Change, Condition, Entity as Stored, Write};
 use isx_protocol::schema::{Document, Pool, Schema};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -299,25 +299,11 @@ impl Writer {
 
     /// A reset ends all refunds, so this takes the pools that have the right amount out of the write. Returns the others that are in use.
     async fn limit_resets(&self, put: &mut Put) -> Result<Vec<String>, ClientError> {
-        let from = Position::new(&put.write.service, &put.write.key);
-        // The first page has all pools of the entity.
-        let request = Request::Ledger {
-            to: from.successor(),
-            from,
-            resume: Bytes::new(),
-            limit: 1,
-        };
-        let Response::Ledger(page) = self.client.request(request).await? else {
-            return Err(ClientError::Unexpected {
-                node: "a node".to_owned(),
-                asked: "ledger",
-            });
-        };
         let (mut kept, mut reset) = (HashSet::new(), Vec::new());
-        for pool in page.pools {
-            match put.confirmed.get(&pool.resource) {
-                Some(&sum) if sum == pool.confirmed => _ = kept.insert(pool.resource),
-                Some(_) if pool.confirmed > 0 => reset.push(pool.resource),
+        for (pool, confirmed) in confirmed_amounts(&self.client, &put.write.service, &put.write.key).await? {
+            match put.confirmed.get(&pool) {
+                Some(&sum) if sum == confirmed => _ = kept.insert(pool),
+                Some(_) if confirmed > 0 => reset.push(pool),
                 _ => {}
             }
         }
