@@ -88,7 +88,8 @@ fn needless(map: &MapView, goal: &Goal, plan: &PlanView) -> Option<String> {
         return None;
     }
     match goal {
-        Goal::SetReplicas { of, replicas } => {
+        // The setting matters even without a step, because it decides what a later change of the service or a rule does.
+        Goal::SetReplicas { of, replicas } if stored_replicas(map, of) == *replicas => {
             let copies = wanted(map, of, *replicas);
             let has_so_many = |shard: &ShardDescriptor| Some(shard.replicas.len() as u32) == copies;
             let copies = copies.filter(|_| within(map, of).all(has_so_many))?;
@@ -104,6 +105,13 @@ fn needless(map: &MapView, goal: &Goal, plan: &PlanView) -> Option<String> {
             is_drained.then(|| format!("{} is drained", known.name))
         }
         _ => None,
+    }
+}
+
+fn stored_replicas(map: &MapView, of: &Scope) -> Option<u32> {
+    match of {
+        Scope::Shard(id) => map.policy.marks.get(id)?.replicas,
+        Scope::Service(name) => Some(map.services.iter().find(|known| known.name == *name)?.replicas),
     }
 }
 
