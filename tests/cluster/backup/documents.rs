@@ -35,7 +35,11 @@ fn deleted_documents_return_with_their_links_and_spent_budgets() {
         says '"a"' isxctl entity earlier get c-3
         fails 10 'c-3 +it has open reservations' isxctl restore run --from b --service campaign --prefix c- --yes
         says '"a"' isxctl campaign get c-2
-        says '"b"' isxctl campaign get c-3"#;
+        says '"b"' isxctl campaign get c-3
+
+        says 'same +1 ' isxctl restore plan --from b --service campaign --key c-4
+        isxctl campaign put c-4 --data '{"name":"a"}' --ttl 20m
+        says 'c-4 +differs in its expiry' isxctl restore plan --from b --service campaign --key c-4"#;
     on(&Sandbox::empty(), "a", script);
 }
 

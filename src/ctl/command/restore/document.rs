@@ -114,9 +114,7 @@ impl Restorer<'_> {
         };
         let (verdict, condition, detail) = match live {
             None => (Verdict::Missing, Condition::IfAbsent, String::new()),
-            Some(live)
-                if live.document == saved.document && live.expires_ms.is_some() == saved.expires_ms.is_some() =>
-            {
+            Some(live) if live.document == saved.document && lasts_as_saved(live.expires_ms, saved.expires_ms) => {
                 return plain(Verdict::Same, "");
             }
             Some(_) if self.only_missing => return plain(Verdict::Kept, ""),
@@ -273,6 +271,15 @@ pub(crate) fn change(saved: &Saved, was_deleted: bool, timers: Commit) -> Change
         ),
         Some(ends_ms) => Change::PutUntil { document, ends_ms },
         None => Change::Put(document),
+    }
+}
+
+/// A live expiry can be later than the saved one without a write, because a shard's clock stops during an outage.
+fn lasts_as_saved(live_ms: Option<u64>, saved_ms: Option<u64>) -> bool {
+    const CLOCK_SKEW_MS: u64 = 5_000;
+    match (live_ms, saved_ms) {
+        (Some(live_ms), Some(saved_ms)) => live_ms + CLOCK_SKEW_MS >= saved_ms,
+        _ => live_ms == saved_ms,
     }
 }
 
