@@ -322,6 +322,17 @@ incomplete_repairs() {
     says '3 already as before' isxctl undo --by importer --since "$start" --service room --yes
     says '4 confirmed' isxctl activity ledger --of room/sold
     says '^t$' room timers timed -o name
+
+    # A user who undoes their own changes also selects the writes of their earlier undos.
+    room put own --data '{"desks":[{"key":"own"}]}' --wait children
+    start=$(now)
+    as importer entity room delete own --yes --wait children
+    undo_own() { as importer undo --by importer --since "$start" --service room --service desk --yes; }
+    says '2 created again' undo_own
+    says '2 already as before' undo_own
+    as importer entity room commit own --data '{"send":[{"to":"campaign/x","action":"put","data":{"name":"x"}}]}'
+    fails 10 'desk/own +its parent room/own is skipped' undo_own
+    isxctl entity desk get own
 }
 
 # The command that an interrupted undo prints must cover the writes that were under way.

@@ -56,6 +56,8 @@ pub(super) struct Job<'a> {
     is_stopping: Cell<bool>,
     pub(super) report: RefCell<Report>,
     pub(super) parents: RefCell<Parents>,
+    /// The parents that this pass has skipped.
+    skipped: RefCell<BTreeSet<Position>>,
     /// In a plan, what would have become of each entity that has a relation.
     pub(super) planned: RefCell<BTreeMap<Position, Verdict>>,
 }
@@ -86,6 +88,7 @@ impl<'a> Job<'a> {
             is_stopping: Cell::default(),
             report: RefCell::default(),
             parents: RefCell::default(),
+            skipped: RefCell::default(),
             planned: RefCell::default(),
         })
     }
@@ -140,7 +143,12 @@ impl<'a> Job<'a> {
     ///
     /// A service is searched only when the messages of its parents have arrived, including those that this pass has caused.
     pub(super) async fn pass(&self, all: &[Candidates]) -> Result<(), CtlError> {
-        _ = (self.report.take(), self.parents.take(), self.planned.take());
+        _ = (
+            self.report.take(),
+            self.parents.take(),
+            self.skipped.take(),
+            self.planned.take(),
+        );
         self.is_patient.set(true);
         self.has_sent.set(false);
         let mut deletes = Vec::new();
@@ -222,6 +230,14 @@ impl<'a> Job<'a> {
             let Some(mut finding) = self.examine(service, key, &candidates.selection).await? else {
                 return Ok(None);
             };
+            let was_same = finding.verdict == Verdict::Same;
+            // Without its parent, the child would go back to what the parent's delete did to it.
+            if let Some(parent) = (finding.orphaned_by.as_ref())
+                .filter(|parent| finding.verdict < Verdict::Same && self.skipped.borrow().contains(parent))
+            {
+                (finding.verdict, finding.detail) =
+                    (Verdict::Refused, format!("its parent {} is skipped", name_of(parent)));
+            }
             let is_postponed = finding.verdict == Verdict::Delete && !may_delete;
             if finding.verdict < Verdict::Same && !is_postponed && !self.write(service, key, &mut finding).await? {
                 if attempt < ATTEMPTS {
@@ -229,7 +245,10 @@ impl<'a> Job<'a> {
                 }
                 (finding.verdict, finding.detail) = (Verdict::ChangedSince, "it keeps changing".to_owned());
             }
-            if schema.is_some_and(|schema| !schema.children.is_empty()) && !finding.verdict.is_skip() {
+            let is_parent = schema.is_some_and(|schema| !schema.children.is_empty());
+            if is_parent && finding.verdict.is_skip() {
+                self.skipped.borrow_mut().insert(entity.clone());
+            } else if is_parent {
                 self.has_sent.set(self.has_sent.get() || finding.has_sent);
                 // A child that went back now could still receive an action afterwards.
                 if may_delete || !finding.has_sent || self.follow_messages(service, key, &mut finding).await? {
@@ -241,7 +260,7 @@ impl<'a> Job<'a> {
                 self.planned.borrow_mut().insert(entity.clone(), finding.verdict);
             }
             // This comes after the parents are noted, because the entity's children can go back all the same.
-            if finding.verdict == Verdict::Same && self.lacks_removed_state(service, key, &finding).await? {
+            if was_same && self.lacks_removed_state(service, key, &finding).await? {
                 let why = "created again without the confirmed amounts or timers that its delete removed";
                 (finding.verdict, finding.detail) = (Verdict::ChangedSince, why.to_owned());
             }
@@ -339,6 +358,11 @@ impl<'a> Job<'a> {
             return Ok(true);
         }
         let mut write = Write::new(service, key, self.change(service, key, finding).await?);
+        // With no timer or pool to restore, the write would only run the schema's actions again.
+        if finding.has_target && !matches!(write.change, Change::Commit(_)) {
+            finding.verdict = Verdict::Same;
+            return Ok(true);
+        }
         write.condition = match finding.current.exists {
             true => Condition::IfVersion(finding.current.version),
             false => Condition::IfAbsent,

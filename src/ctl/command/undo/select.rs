@@ -120,6 +120,10 @@ pub(super) struct Finding {
     pub(super) cleared: Cleared,
     /// See [`Later::delete`].
     pub(super) delete: Option<u64>,
+    /// Whether the current version has the target's document and expiry, so that only timers or pools can differ.
+    pub(super) has_target: bool,
+    /// The parent whose cascade made the target within the selected time, without being selected.
+    pub(super) orphaned_by: Option<Position>,
     /// The schema's timers of the target that have fired, and must not fire again.
     pub(super) fired: Vec<Timer>,
     /// See [`Parents`].
@@ -152,6 +156,8 @@ pub(super) struct Examination<'a> {
     /// The oldest selected change so far: its time, its predecessor, and what has happened from it on.
     first: Option<(u64, Revision, Later)>,
     has_selected: bool,
+    /// See [`Finding::orphaned_by`].
+    orphaned_by: Option<Position>,
 }
 
 impl<'a> Examination<'a> {
@@ -174,6 +180,7 @@ impl<'a> Examination<'a> {
             later: Later::default(),
             first: None,
             has_selected: false,
+            orphaned_by: None,
         }
     }
 
@@ -216,6 +223,10 @@ impl<'a> Examination<'a> {
             // The time to live is that of a selected version, of the target, or of a version that is an obstacle itself.
             self.later.add_effects(&entry);
         } else {
+            let made_target = (self.first.as_ref()).is_some_and(|(_, target, _)| target.version == entry.id.version);
+            if made_target && ["delete", "detach"].contains(&event.action.as_str()) {
+                self.orphaned_by = event.cascaded_from().cloned();
+            }
             let cascades = event.sent.iter().any(|sent| CASCADES.contains(&sent.action.as_str()));
             let is_operators = self.operator.is_some() && event.user() == self.operator;
             self.later.may_be_undone = self.later.foreign.is_none() && is_operators && !cascades;
@@ -257,7 +268,7 @@ impl<'a> Examination<'a> {
         later.local = first_of(&local).or(later.local.take());
         later.add_effects(entry);
         later.last_ms = later.last_ms.map(|last_ms| last_ms.max(entry.time_ms));
-        self.has_selected = true;
+        (self.has_selected, self.orphaned_by) = (true, None);
         self.first = Some((entry.time_ms, before, later.clone()));
     }
 
@@ -324,6 +335,8 @@ impl<'a> Examination<'a> {
             target,
             cleared: later.cleared,
             delete: later.delete,
+            has_target: has_same_document && has_same_expiry,
+            orphaned_by: self.orphaned_by,
             has_sent: was_undone || !later.sent.is_empty(),
             sent: later.sent,
             has_lost_timer: false,
