@@ -57,7 +57,7 @@ macro_rules! scenarios {
 
 mod slow {
     scenarios! { "slow":
-        remedies_for_operators_faults = "remedies" "frozen_shard message_to_frozen_shard parked_pair paused_operation forgotten_drain impossible_rule";
+        remedies_for_operators_faults = "remedies" "frozen_shard message_to_frozen_shard parked_pair paused_operation corrected_replicas forgotten_drain impossible_rule";
         remedies_for_addresses = "remedies" "wrong_address_of_member all_addresses_changed wrong_address_at_join";
         remedies_for_lost_disks = "remedies" "old_disk_image two_wiped_disks";
         rotation_fails_no_request = "certificates" "rotation_under_load";

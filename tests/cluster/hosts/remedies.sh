@@ -37,6 +37,15 @@ paused_operation() {
     follow; await idle; resolved
 }
 
+corrected_replicas() {
+    isxctl service create small --timeout 60s
+    isxctl shard set-replicas --service small 1 --confirm small --no-wait
+    isxctl service set small --replicas 3 --yes
+    [ -z "$(isxctl op list -o name --filter KIND=set-replicas)" ]
+    says '3 copies each' isxctl service show small
+    healthy
+}
+
 # The wait is shorter than `heal-after`, so the node does not count as lost.
 merge_beside_a_dead_node() {
     isxctl rebalance auto off --yes; isxctl dev add --zone b; await serving

@@ -12,12 +12,13 @@ use crate::operation::begin::loss;
 use crate::operation::losses::overridden_replicas;
 use crate::operation::plan;
 use crate::operation::start::{Begin, start_op};
-use crate::operation::watch::watch;
+use crate::operation::watch::{ops, watch};
 use crate::render::shell::command;
 use crate::render::text::size;
+use isx_client::Client;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{KeyOrder, even_hashes};
-use isx_protocol::op::{Goal, Scope};
+use isx_protocol::op::{Goal, OpAction, Scope};
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::{MapView, ShardSizes};
 use isx_protocol::units::parse_size;
@@ -156,6 +157,9 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         _ if env.only_tries() => env.consent(&format!("set service {name}"))?,
         _ => {}
     }
+    if replicas != service.replicas {
+        cancel_overridden(env, &client, name, replicas).await?;
+    }
     for request in [request].into_iter().chain(retention).chain(history_request) {
         ask(&client, request).await?;
     }
@@ -173,6 +177,19 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         env.say(&format!("note: an index keeps its own number of replicas: {advice}"));
     }
     env.print(&text)
+}
+
+/// An operation that asks for another number of replicas could never finish, and pausing or resuming it would set that number again.
+async fn cancel_overridden(env: &Environment, client: &Client, name: &str, replicas: u32) -> Result<(), CtlError> {
+    for shown in ops(client, false).await? {
+        if matches!(&shown.op.goal, Goal::SetReplicas { of: Scope::Service(service), replicas: wanted } if service == name && *wanted != Some(replicas))
+        {
+            let (op, action, id) = (shown.op.id, OpAction::Cancel, RequestId::random());
+            ask(client, Request::ControlOp { op, action, id }).await?;
+            env.say(&format!("note: cancelled {op} ({})", shown.op.goal));
+        }
+    }
+    Ok(())
 }
 
 fn service_rows(replicas: u32, sizes: ShardSizes) -> Vec<(&'static str, String)> {
