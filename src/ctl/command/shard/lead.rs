@@ -1,4 +1,6 @@
 //! `shard lead`: which copy leads.
+use std::time::{Duration, Instant};
+
 use serde_json::json;
 
 use crate::environment::{Ended, Environment};
@@ -13,6 +15,9 @@ use isx_protocol::operator;
 use isx_protocol::operator::{MarkChange, Order};
 use isx_protocol::request::{Request, Response};
 
+/// A leader abandons a handover if the target does not catch up within an election timeout.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(2);
+
 pub(crate) async fn unpin(env: &Environment, shard: ShardId) -> Ended {
     let client = env.connect().await?;
     let change = MarkChange::Unpin;
@@ -24,7 +29,7 @@ pub(crate) async fn unpin(env: &Environment, shard: ShardId) -> Ended {
     env.print_either(&document, &format!("{shard} is pinned to no node\n"))
 }
 
-pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Option<std::time::Duration>) -> Ended {
+pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Option<Duration>) -> Ended {
     let client = env.connect().await?;
     let map = client.map().await?;
     let id: Option<NodeId> = on.parse().ok();
@@ -53,7 +58,14 @@ pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Optio
         let id = RequestId::random();
         client.request(Request::Order { order, id }).await?;
     }
-    client.request(Request::TransferLeader { shard, to: node.id }).await?;
+    let transfer = Request::TransferLeader { shard, to: node.id };
+    client
+        .request(transfer.clone())
+        .await
+        .map_err(|error| match pin.filter(|_| !env.global.dry_run) {
+            Some(_) => CtlError::from(error).after_what_was_done(),
+            None => error.into(),
+        })?;
     let pinned = map.policy.marks.get(&shard).and_then(|marks| marks.at(now_ms()).pin);
     match pinned {
         _ if node.overlay.intent != Intent::Stay => {
@@ -76,7 +88,7 @@ pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Optio
         return env.print_either(&document, &format!("{shard} would be led by {}\n", node.name));
     }
     // Asked is not done: wait until the node itself says that it leads.
-    let deadline = std::time::Instant::now() + env.global.timeout;
+    let (deadline, mut asked) = (Instant::now() + env.global.timeout, Instant::now());
     loop {
         if let Ok(Response::Status(status)) = client.ask(node.id, Request::Status).await {
             let leads = |replica: &&isx_protocol::request::ReplicaStatus| {
@@ -92,11 +104,16 @@ pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Optio
                 return env.print(&format!("{shard} is led by {}{pinned}\n", node.name));
             }
         }
-        if std::time::Instant::now() > deadline {
+        if Instant::now() > deadline {
             let message = format!("{} was asked to lead {shard} and does not yet", node.name);
             let error = CtlError::new(exit::TIME_LIMIT, message).with_committed(Committed::Unknown);
             return Err(error.next(command!("isxctl shard show {}", shard)));
         }
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        if asked.elapsed() >= ASK_AGAIN_AFTER {
+            // After a failure the loop asks again, until the deadline.
+            _ = client.request_within(transfer.clone(), ASK_AGAIN_AFTER).await;
+            asked = Instant::now();
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -373,7 +373,7 @@ def open_shop(provider, backups):
             try:
                 yield shop
             except BaseException:
-                print(local.sh("tail -5 *.log; isxctl handler list; isxctl op list --all; isxctl health || true"))
+                print(local.sh("tail -n 5 *.log; isxctl handler list; isxctl op list --all; isxctl health || true"))
                 raise
             finally:
                 for worker in shop.workers:
