@@ -111,9 +111,9 @@ fn a_cancelled_merge_on_slow_disks_reports_what_happened() {
         "",
         r#"settle; for node in n1 n2 n3; do isxctl dev chaos slow-disk $node --delay 300ms; done
         isxctl shard merge s-1 s-2 --yes --no-wait --timeout 60s; op=$(newest_op merge)
-        await "isxctl shard show s-2 -o json | grep -iE 'sealed\": *[^nf ]' || ! isxctl shard show s-2"
-        said=$(isxctl op cancel $op --timeout 60s 2>&1) || true
+        await "isxctl shard show s-2 -o json | grep 'frozen for s-1' || ! isxctl shard show s-2"
+        said=$(isxctl op cancel $op --timeout 60s 2>&1) || true; echo "$said"
         isxctl dev chaos heal; await 'idle && serving'
-        if isxctl shard list -o name | grep -x s-2; then ! grep -E 'happened|done' <<< $said; else grep -E 'happened|done' <<< $said; fi"#,
+        if isxctl shard list -o name | grep -x s-2; then ! grep -E 'anyway|done' <<< $said; else grep -E 'anyway|done' <<< $said; fi"#,
     );
 }
