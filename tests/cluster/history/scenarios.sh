@@ -333,6 +333,8 @@ incomplete_repairs() {
     as importer entity room commit own --data '{"send":[{"to":"campaign/x","action":"put","data":{"name":"x"}}]}'
     fails 10 'desk/own +its parent room/own is skipped' undo_own
     isxctl entity desk get own
+    as importer entity room delete own --yes --wait children
+    fails 10 'desk/own +its parent room/own is skipped' undo_own
 }
 
 # The command that an interrupted undo prints must cover the writes that were under way.

@@ -233,7 +233,7 @@ impl<'a> Job<'a> {
             let was_same = finding.verdict == Verdict::Same;
             // Without its parent, the child would go back to what the parent's delete did to it.
             if let Some(parent) = (finding.orphaned_by.as_ref())
-                .filter(|parent| finding.verdict < Verdict::Same && self.skipped.borrow().contains(parent))
+                .filter(|parent| !finding.verdict.is_skip() && self.skipped.borrow().contains(parent))
             {
                 (finding.verdict, finding.detail) =
                     (Verdict::Refused, format!("its parent {} is skipped", name_of(parent)));
