@@ -41,9 +41,12 @@ holders() { isxctl shard list -o plain --columns replicas --filter "SHARD=$1" | 
 # `place SHARD NODE...` moves the replicas of a shard to these nodes.
 place() {
     local shard=$1 node; shift
-    for node in "$@"; do
-        holders "$shard" | grep -x "$node" > /dev/null ||
-            isxctl shard move "$shard" --to "$node" --from "$(holders "$shard" | grep -vxF "$(printf '%s\n' "$@")" | sed -n 1p)" --yes --timeout 60s
-        await "holders $shard | grep -x $node && ((\$(holders $shard | wc -l) == $#))"
+    # Between two moves a zone can have two replicas, and the planner may then move the one that was just placed.
+    until [ "$(holders "$shard" | sort)" = "$(printf '%s\n' "$@" | sort)" ]; do
+        for node in "$@"; do
+            holders "$shard" | grep -x "$node" > /dev/null ||
+                isxctl shard move "$shard" --to "$node" --from "$(holders "$shard" | grep -vxF "$(printf '%s\n' "$@")" | sed -n 1p)" --yes --timeout 60s
+            await "holders $shard | grep -x $node && ((\$(holders $shard | wc -l) == $#))"
+        done
     done
 }
