@@ -18,12 +18,14 @@ fn checkpoint(opened: &mut Opened, rows: impl Iterator<Item = (u64, Bytes)>) {
     opened.store.checkpointed();
 }
 
+/// What this thread's system calls have read. Unit: bytes.
+fn read() -> u64 {
+    let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    counts.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
 /// What this thread's system calls read for each of these rows. Unit: bytes.
 fn read_per_row(opened: &Opened, rows: std::ops::Range<u64>) -> u64 {
-    let read = || {
-        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-        counts.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
-    };
     let (reader, before) = (opened.store.reader(), read());
     assert!(rows.clone().all(|n| reader.load_from_file(&row_of(SHARD, n))));
     (read() - before) / (rows.end - rows.start)
@@ -59,6 +61,77 @@ fn a_get_reads_one_row_while_the_store_grows_and_after_a_start() {
     refill(&mut opened);
     let refilled = read_per_row(&opened, 0..100_000);
     assert!((450..700).contains(&refilled), "{refilled} bytes");
+}
+
+fn scanned(store: &Store, start: &[u8], end: &[u8], backward: bool) -> Vec<Bytes> {
+    let mut keys = Vec::new();
+    let mut visit = |key: &Bytes, _: Option<&Bytes>| {
+        keys.push(key.clone());
+        std::ops::ControlFlow::Continue(())
+    };
+    match backward {
+        true => store.scan_backward(start, end, &mut visit).unwrap(),
+        false => store.scan_with_removed(start, end, &mut visit).unwrap(),
+    }
+    keys
+}
+
+#[test]
+fn neighbouring_scans_read_a_run_without_rows_there_only_once() {
+    const RUNS: u64 = 20;
+    let dir = tempfile::tempdir().unwrap();
+    isx_durable::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+    let mut opened = open_telling(dir.path(), CHECK, Memory::of(Memory::BYTES_MIN), |_, _| {}).unwrap();
+    let value = Bytes::from(vec![7; 450]);
+    checkpoint(&mut opened, (100..999).map(|n| (n, value.clone())));
+    for _ in 0..RUNS {
+        checkpoint(&mut opened, (100..500).chain(520..999).map(|n| (n, value.clone())));
+    }
+    let cost = |rows: &[u64], backward| {
+        let before = read();
+        for &n in rows {
+            let (start, end) = (row_of(SHARD, n), row_of(SHARD, n + 1));
+            assert_eq!(scanned(&opened.store, &start, &end, backward), [start]);
+        }
+        read() - before
+    };
+    let mut rows: Vec<u64> = (500..520).collect();
+    // The first read of a block reads all of it, and learns where it lies.
+    opened.store.reader().load_range(b"", b"\xff", usize::MAX);
+    for backward in [false, true] {
+        let bytes = cost(&rows, backward);
+        assert!((20 * 450..2 * (RUNS + 20) * 4_000).contains(&bytes), "{bytes} bytes");
+        rows.reverse();
+    }
+}
+
+#[test]
+fn a_scan_finds_its_rows_whatever_was_scanned_before() {
+    let (mut opened, mut rng) = (SimDisk::modelled().open(CHECK).unwrap(), Rng::with_seed(1));
+    // Keys that follow each other directly, and keys that are prefixes of others.
+    let mut key = || -> Bytes {
+        let tail = (0..rng.usize(..7)).map(|_| rng.u8(..3));
+        row_of(SHARD, 1).iter().copied().chain(tail).collect()
+    };
+    let mut keys = std::collections::BTreeSet::new();
+    for rows in [200, 40, 10, 3] {
+        for key in (0..rows).map(|_| key()) {
+            opened.store.put(key.clone(), Some(Bytes::from(vec![7; 60])));
+            keys.insert(key);
+        }
+        checkpoint(&mut opened, std::iter::empty());
+    }
+    let all: std::collections::BTreeSet<Bytes> = (0..5_000).map(|_| key()).collect();
+    let (all, mut at) = (Vec::from_iter(all), 0);
+    for _ in 0..5_000 {
+        at = (at + all.len() + rng.usize(..8) - 3) % all.len();
+        let (start, end) = (&all[at], &all[(at + rng.usize(..6)).min(all.len() - 1)]);
+        let found = scanned(&opened.store, start, end, false);
+        assert!(
+            found.iter().eq(keys.range::<Bytes, _>(start..end)),
+            "{start:?}..{end:?}"
+        );
+    }
 }
 
 #[test]

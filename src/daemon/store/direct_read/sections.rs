@@ -23,7 +23,7 @@ pub(crate) struct Section {
     /// Where they lie in the block. Unit: bytes.
     pub(crate) place: Range<usize>,
     /// The first key that it covers.
-    start: SmallVec<[u8; 64]>,
+    pub(crate) start: SmallVec<[u8; 64]>,
     /// The first key that it does not cover.
     pub(crate) end: SmallVec<[u8; 64]>,
 }

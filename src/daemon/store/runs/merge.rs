@@ -8,7 +8,7 @@ use super::filter::{Filters, Stretch};
 use super::levels::Levels;
 use crate::layout::{Cause, LEVELS_KEY, ReadFault, Table};
 use crate::pages::tables::{File, Tables};
-use crate::runs::{LAST, MergedRows, RunWriter, Sizes, block_key};
+use crate::runs::{LAST, MergedRows, RunWriter, ScanHints, Sizes, block_key};
 
 /// A base gets Bloom filters while it is smaller than so many times the memory for them.
 const FILTERED_BASE: u64 = 8;
@@ -33,7 +33,7 @@ impl Merge {
         let merging = levels.merging().expect("a merge was begun");
         let rows = MergedRows::new(
             &blocks,
-            runs.iter().map(|run| (run, run.hides(), None)),
+            runs.iter().map(|run| (run, run.hides(), ScanHints::default())),
             &merging.done,
             &LAST,
         );

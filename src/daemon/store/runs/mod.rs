@@ -4,6 +4,7 @@
 //! against its checksum when it is read, and names the key at which the next one begins. Damage is thus told, and told where it is.
 pub(super) mod block;
 pub(super) mod bloom;
+mod empty_range;
 pub(super) mod filter;
 pub(super) mod keys;
 pub(super) mod levels;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::block::{END_BYTES, SEAL_BYTES, Sealed};
+use self::empty_range::EmptyRange;
 use self::filter::{BloomWriter, Filter, Known, Stretch, hash};
 use self::keys::Keys;
 use self::levels::Run;
@@ -304,12 +306,21 @@ pub(super) enum Reading {
     Blocks,
 }
 
+/// What lets a short scan read less of a run. Without them it reads whole blocks.
+#[derive(Default)]
+pub(super) struct ScanHints {
+    filter: Option<Arc<Filter>>,
+    empty: Option<Arc<EmptyRange>>,
+}
+
 /// One run's rows, in order.
 pub(super) struct RunRows {
     blocks: Arc<View>,
     run: u64,
     /// Where sections are read.
     filter: Option<Arc<Filter>>,
+    /// Only the first `step` uses and updates it.
+    empty: Option<Arc<EmptyRange>>,
     /// The first key that is not wanted.
     to: Bytes,
     /// The next row is at or behind this.
@@ -327,6 +338,8 @@ struct OpenBlock {
     /// Where the row lies that was read last, and its key.
     row: Range<usize>,
     key: Range<usize>,
+    /// The key of the last row before the first one that was wanted.
+    skipped: Option<Range<usize>>,
 }
 
 impl OpenBlock {
@@ -337,6 +350,7 @@ impl OpenBlock {
             rows: rows.to_vec(),
             row: 0..0,
             key: 0..0,
+            skipped: None,
         }
     }
 
@@ -351,16 +365,29 @@ impl OpenBlock {
             if has_begun || key >= from {
                 return Some(key);
             }
+            self.skipped = Some(self.key.clone());
         }
+    }
+
+    /// Records the range between the skipped rows and the row that the first `step` has found, if it has found one.
+    fn record_empty(&self, has_row: bool, empty: &EmptyRange) {
+        let after = self.skipped.clone().map_or(&self.start[..], |key| &self.rows[key]);
+        let end = if has_row {
+            &self.rows[self.key.clone()]
+        } else {
+            &self.end[..]
+        };
+        empty.set(after, end);
     }
 }
 
 impl RunRows {
     /// Those with `from <= key < to`.
-    pub(super) fn new(blocks: Arc<View>, run: u64, filter: Option<Arc<Filter>>, from: Bytes, to: Bytes) -> Self {
+    fn new(blocks: Arc<View>, run: u64, hints: ScanHints, from: Bytes, to: Bytes) -> Self {
         Self {
             blocks,
-            filter,
+            filter: hints.filter,
+            empty: hints.empty,
             run,
             to,
             at: from,
@@ -381,6 +408,10 @@ impl RunRows {
 
     /// Goes to the next row; false at the end. Before a row that can't be read it stays where it is.
     fn step(&mut self) -> Result<bool, ReadFault> {
+        let mut empty = self.empty.take();
+        if empty.as_ref().is_some_and(|empty| empty.covers(&self.at, &self.to)) {
+            self.at = self.to.clone();
+        }
         loop {
             if self.open.is_none() {
                 if self.at >= self.to {
@@ -389,13 +420,18 @@ impl RunRows {
                 self.open = Some(self.open_next()?);
             }
             let open = self.open.as_mut().expect("opened above");
-            match open.step(self.run, &self.at) {
+            let has_row = match open.step(self.run, &self.at) {
                 Some(key) if *key < self.to => return Ok(true),
-                Some(_) => self.at = self.to.clone(),
-                None => {
-                    self.at = open.end.clone();
-                    self.passed.push((open.start.clone(), self.at.clone(), open.rows.len()));
-                }
+                found => found.is_some(),
+            };
+            if let Some(empty) = empty.take() {
+                open.record_empty(has_row, &empty);
+            }
+            if has_row {
+                self.at = self.to.clone();
+            } else {
+                self.at = open.end.clone();
+                self.passed.push((open.start.clone(), self.at.clone(), open.rows.len()));
             }
             self.open = None;
         }
@@ -409,7 +445,7 @@ impl RunRows {
         let open = |section: &Section, rows: &[u8]| {
             section
                 .is_whole(rows, self.run)
-                .then(|| OpenBlock::new(&self.at, &section.end, rows))
+                .then(|| OpenBlock::new(&section.start, &section.end, rows))
         };
         match section(&self.blocks, self.run, (start, sections), &self.at, open) {
             Some(open) => Ok(open),
@@ -529,16 +565,16 @@ impl MergedRows {
     /// sections are read.
     pub(super) fn new<'r>(
         blocks: &Arc<View>,
-        runs: impl Iterator<Item = (&'r Run, Ranges, Option<Arc<Filter>>)>,
+        runs: impl Iterator<Item = (&'r Run, Ranges, ScanHints)>,
         from: &Bytes,
         to: &Bytes,
     ) -> Self {
         let (mut sources, mut unread) = (Vec::new(), Vec::new());
-        for (run, hides, filter) in runs {
+        for (run, hides, hints) in runs {
             unread.extend(run.has_rows().then_some(sources.len()));
             sources.push(Source {
                 run: run.number,
-                rows: RunRows::new(blocks.clone(), run.number, filter, from.clone(), to.clone()),
+                rows: RunRows::new(blocks.clone(), run.number, hints, from.clone(), to.clone()),
                 hides,
             });
         }

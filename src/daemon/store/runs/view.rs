@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::block::{self, Sealed};
+use super::empty_range::EmptyRange;
 use super::filter::{Bloom, Filter, Filters, Known};
 use super::levels::{Levels, Run};
 use super::ranges::Ranges;
@@ -19,7 +20,7 @@ use crate::direct_read::row_shortcut::RowNote;
 use crate::direct_read::sections::Section;
 use crate::layout::{LEVELS_KEY, ReadFault, Table};
 use crate::pages::tables::{File, View};
-use crate::runs::{LAST, MergedRows, Reading, beginning, covering, section};
+use crate::runs::{LAST, MergedRows, Reading, ScanHints, beginning, covering, section};
 use isx_protocol::codec;
 
 /// All rows, whatever is written afterwards. The pages that it sees stay taken.
@@ -58,6 +59,7 @@ struct Gate {
 struct Layer {
     run: Run,
     filter: Option<Arc<Filter>>,
+    empty: Arc<EmptyRange>,
 }
 
 impl StateView {
@@ -67,8 +69,9 @@ impl StateView {
         let layer = |run: &Run| Layer {
             filter: filters.of(run.number),
             run: run.clone(),
+            empty: Arc::default(),
         };
-        let gate = |Layer { run, filter }: &Layer| Gate {
+        let gate = |Layer { run, filter, .. }: &Layer| Gate {
             run: run.number,
             bloom: filter.as_ref().map(|filter| filter.whole(&LAST)).unwrap_or_default(),
             hides: !run.lost.is_empty() || !run.clears.is_empty(),
@@ -208,6 +211,9 @@ impl StateView {
         let below = isx_protocol::key::just_below(end);
         let runs = part.layers.iter().filter(|layer| layer.run.has_rows());
         let starts = runs.filter_map(|layer| {
+            if let Some(Known::In { start, .. }) = layer.filter.as_ref().map(|filter| filter.place(&below)) {
+                return Some(Bytes::copy_from_slice(start));
+            }
             covering(&self.blocks, layer.run.number, &below, |start, _| {
                 Some(Bytes::copy_from_slice(start))
             })
@@ -233,9 +239,15 @@ impl StateView {
                 .iter()
                 .position(clears_all)
                 .map_or(part.layers.len(), |last| last + 1);
-            let runs = part.layers[..count].iter().map(|Layer { run, filter }| {
-                let filter = filter.clone().filter(|_| reading == Reading::Sections);
-                (run, run.hides().within(&from, &to), filter)
+            let runs = part.layers[..count].iter().map(|Layer { run, filter, empty }| {
+                let hints = match reading {
+                    Reading::Sections => ScanHints {
+                        filter: filter.clone(),
+                        empty: Some(empty.clone()),
+                    },
+                    Reading::Blocks => ScanHints::default(),
+                };
+                (run, run.hides().within(&from, &to), hints)
             });
             parts.push_back(PartRows {
                 rows: MergedRows::new(&self.blocks, runs, &from, &to),
