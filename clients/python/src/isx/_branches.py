@@ -113,18 +113,27 @@ class Branch:
                 self.parent._end_if_alone()
 
 
+def passed_to(awaitable: object) -> list[Awaitable[Any]]:
+    """The awaitables among the arguments of a coroutine that has not begun."""
+    if not inspect.iscoroutine(awaitable) or inspect.getcoroutinestate(awaitable) != inspect.CORO_CREATED:
+        return []
+    captured = awaitable.cr_code.co_freevars
+    return [
+        item
+        for name, value in inspect.getcoroutinelocals(awaitable).items()
+        if name not in captured
+        for item in (value if isinstance(value, list | tuple) else [value])
+        if inspect.isawaitable(item)
+    ]
+
+
 def discard(awaitable: object) -> None:
     """Drops a coroutine or an operation that will never be awaited, and those that were passed to it."""
-    arguments = []
-    if inspect.iscoroutine(awaitable) and inspect.getcoroutinestate(awaitable) == inspect.CORO_CREATED:
-        captured = awaitable.cr_code.co_freevars
-        arguments = [value for name, value in inspect.getcoroutinelocals(awaitable).items() if name not in captured]
+    arguments = passed_to(awaitable)
     if close := getattr(awaitable, "close", None):
         close()
     for argument in arguments:
-        for item in argument if isinstance(argument, list | tuple) else [argument]:
-            if inspect.isawaitable(item):
-                discard(item)
+        discard(argument)
 
 
 class Scheduler:

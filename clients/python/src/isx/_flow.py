@@ -14,7 +14,7 @@ from typing import Any, Generic, NoReturn, TypeVar, TypeVarTuple, cast, overload
 
 from msgspec import convert
 
-from ._branches import Branch, Group, Restart, Waiting, discard
+from ._branches import Branch, Group, Restart, Waiting, discard, passed_to
 from ._commit import HandlerCall, Message
 from ._execution import Execution, Pending, Step, check_depth, ending_of
 from ._handling import Refuse
@@ -125,7 +125,7 @@ class Flow:
         self.id = execution.run
         """Tells this run from others of the same key."""
         self._unawaited: dict[object, str] = {}
-        """Operations that have not begun, with their labels."""
+        """Operations that have not begun, with their labels. The label is empty if the operation need not run."""
         self._compensations: list[tuple[str, Awaitable[Any]]] = []
 
     def now(self) -> datetime:
@@ -336,6 +336,7 @@ class Flow:
         if not inspect.isawaitable(undo):
             raise TypeError("flow.compensate takes an operation that is not awaited, such as flow.step(undo, key)")
         self._compensations.append((branch.next_compensation_id(), undo))
+        self._mark_optional(undo)
 
     def continue_as_new(self, input: object = None) -> NoReturn:
         """Start the function again with this input and an empty journal. Signals that were not taken are kept."""
@@ -353,6 +354,16 @@ class Flow:
         if (branch := self._execution.scheduler.current) is None or STEP.get(None) is not None:
             raise RuntimeError("the flow can be used only by the workflow's function, and not in a step or a task")
         return branch
+
+    def _mark_optional(self, awaitable: Awaitable[Any]) -> None:
+        if isinstance(awaitable, Operation | Map) and awaitable in self._unawaited:
+            self._unawaited[awaitable] = ""
+        for part in awaitable._parts if isinstance(awaitable, Operation) else passed_to(awaitable):
+            self._mark_optional(part)
+
+    def _check_all_awaited(self) -> None:
+        if label := next(filter(None, self._unawaited.values()), None):
+            raise RuntimeError(f"{label} was never awaited")
 
     def _begin(self, branch: Branch, kind: str, name: str, members: Object, to: str | None = None) -> Pending:
         branch.raise_if_cancelled()
@@ -410,6 +421,7 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
         try:
             result = await Operation(flow, "", lambda root: _as_main(root, workflow.function(flow, *arguments)))
         except Restart as restart:
+            flow._check_all_awaited()
             await Operation(flow, "", partial(_restart, execution, ending_of(restart)))
         ending = {"then": "complete", "result": execution.round_trip(result, "the result", workflow.result_type)}
     except Refuse as error:
@@ -423,8 +435,8 @@ async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: 
     finally:
         for _, undo in flow._compensations:
             discard(undo)
-    if ending["then"] == "complete" and (label := next(filter(None, flow._unawaited.values()), None)):
-        raise RuntimeError(f"{label} was never awaited")
+    if ending["then"] == "complete":
+        flow._check_all_awaited()
     _release_all(execution, flow._branch())
     return ending
 

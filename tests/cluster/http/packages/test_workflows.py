@@ -213,7 +213,7 @@ async def chatty(flow: isx.Flow, is_first: bool):
 
 
 @app.workflow
-async def composed(flow: isx.Flow):
+async def composed(flow: isx.Flow, is_first: bool):
     async def each(*operations):
         for operation in operations:
             await operation
@@ -226,6 +226,8 @@ async def composed(flow: isx.Flow):
     flow.compensate(flow.gather(*parts))
     if flow.key == "composed-fails":
         raise isx.Refuse("no")
+    if flow.key == "composed-restarts" and is_first:
+        flow.continue_as_new(False)
 
 
 @app.workflow
@@ -302,6 +304,9 @@ async def mistaken(flow: isx.Flow, mistake: str):
             await flow.signal("aprove")
         case "await":
             flow.step(do, "forgotten")
+        case "restart":
+            flow.step(do, "forgotten")
+            flow.continue_as_new("none")
     return "mended"
 
 
@@ -487,10 +492,12 @@ def test_a_restart_in_several_turns_keeps_a_signal(test, monkeypatch):
 
 
 def test_a_compensation_can_be_composed_of_operations(test):
-    test.client.start(composed, "composed-ends").result()
+    for key in "composed-ends", "composed-restarts":
+        test.client.start(composed, key, True).result()
+        assert done(f"{key} ") == []
     with pytest.raises(isx.RunFailed):
-        test.client.start(composed, "composed-fails").result()
-    assert (done("composed-ends "), sorted(done("composed-fails "))) == ([], ["a", "b", "c"])
+        test.client.start(composed, "composed-fails", True).result()
+    assert sorted(done("composed-fails ")) == ["a", "b", "c"]
 
 
 def test_a_signal_between_the_last_poll_and_its_timeout_is_in_time(test, monkeypatch):
@@ -528,6 +535,7 @@ def test_a_long_journal_is_replayed_and_removed(test):
         ("service", "no service `nowhere`"),
         ("signal", "has no signal aprove"),
         ("await", "step do was never awaited"),
+        ("restart", "step do was never awaited"),
     ],
 )
 def test_a_mistake_parks_the_run_until_it_is_mended(test, mistake, error):
