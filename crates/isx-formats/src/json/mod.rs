@@ -57,6 +57,13 @@ pub(crate) fn read(
             }
             let reader = reader.insert(Reader::detect(first, options, schema));
             sink.detected(reader.describe(text, std::mem::take(&mut detected)));
+            if is_export_line(first) && !options.key_field.is_empty() {
+                sink.warn(
+                    "the records look like lines of `export`, but --key-field stores each whole line as the document; \
+                     omit it to import their `document`, `expires` and `confirmed`"
+                        .to_owned(),
+                );
+            }
         }
         let entity = object.and_then(|(text, members)| {
             let reader: &Reader<'_> = reader.as_ref().expect("the first object has made it");
@@ -77,6 +84,12 @@ pub(crate) fn read(
         sink.warn("the file is only a part of a scan: its last page says that another follows".to_owned());
     }
     Ok(records.window.lines())
+}
+
+fn is_export_line(members: &Document<'_>) -> bool {
+    members.field("key").is_some()
+        && members.field("document").is_some()
+        && members.fields().all(|(name, _)| ENVELOPE.contains(&name))
 }
 
 /// The flags whose names no record has had so far.
@@ -320,6 +333,9 @@ fn key_text(path: &str, value: &str) -> Result<String> {
 }
 
 fn no_key(cause: String, members: &Document<'_>) -> Problem {
+    if is_export_line(members) {
+        return format!("{cause}; a line of `export` needs no --key-field").into();
+    }
     let names = Vec::from_iter(members.fields().map(|(name, _)| name));
     let problem = Problem::from(format!(
         "{cause}; --key-field takes the key from one of {}",

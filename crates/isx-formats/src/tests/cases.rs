@@ -124,6 +124,21 @@ fn names_match_in_any_case_and_flags_without_effect_are_reported() {
 }
 
 #[test]
+fn a_key_field_for_lines_of_export_is_reported_and_never_suggested() {
+    let line = r#"{"key":"a","document":{"id":"b"},"confirmed":{"seats":2}}"#;
+    check(line, "--key-field key", None, &format!("a {line}"));
+    check(line, "--key-field id", None, "rejected 1: *needs no --key-field");
+    for flags in ["--key-field key", "--key-field document.id"] {
+        assert!(warnings(line, flags).contains("stores each whole line"), "{flags}");
+    }
+    assert_eq!(warnings(line, ""), "");
+    assert_eq!(
+        warnings(r#"{"key":"a","document":"x.pdf","pages":3}"#, "--key-field key"),
+        ""
+    );
+}
+
+#[test]
 fn exports_of_other_stores_are_read_whole_or_reported() {
     let page = |rest: &str| format!(r#"{{"Items":[{{"pk":{{"S":"a"}}}}]{rest}}}"#);
     let (first, last) = (
