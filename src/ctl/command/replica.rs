@@ -85,6 +85,7 @@ pub(crate) async fn run(env: &Environment, command: ReplicaCommand) -> Ended {
 async fn promote(env: &Environment, client: &Client, cluster: &Cluster, id: ShardId, node: NodeId) -> Ended {
     let (shard, under_way) = (find_shard(cluster, id)?, ops(client, false).await?);
     if shard.replica_on(node).is_some_and(|replica| replica.role.votes()) {
+        cluster.warn_of_old_settings(env);
         let warning = excess(cluster, shard).unwrap_or_default();
         return env.print(&format!(
             "nothing to change: the copy of {id} on {node} votes\n{warning}"

@@ -189,7 +189,7 @@ settings_beside_an_isolated_node() {
         heal $n; drop $n 'ip saddr 10.0.0.2'
     done
     drop 1 'ip saddr 10.0.0.100'; drop 3 'ip saddr 10.0.0.100'
-    for n in 'service show campaign' 'service list' 'router show'; do
+    for n in 'service show campaign' 'service list' 'router show' simulate; do
         says 'warning: .*may be out of date' isxctl --endpoint n2@10.0.0.2:7401 $n --timeout 2s
     done
     heal 1; heal 2; heal 3; resolved

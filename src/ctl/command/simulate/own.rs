@@ -28,6 +28,7 @@ pub(super) async fn view(env: &Environment, args: &SimulateArgs) -> Result<(Now,
         .map(|path| Ok::<_, CtlError>((path, PlanFile::read(path)?)))
         .transpose()?;
     let (mut cluster, client) = (Cluster::ask(env).await?, env.connect().await?);
+    cluster.warn_of_old_settings(env);
     // What a shard without a leader holds has to be moved too.
     cluster.takes_stale = true;
     let settings = match cluster.leads_directory() {
