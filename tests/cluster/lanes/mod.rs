@@ -41,6 +41,12 @@ mod sweep {
 
     #[test]
     #[ignore = "sweep"]
+    fn a_host_with_a_deleted_lane_takes_no_replica_and_counts_for_no_quorum() {
+        run(&Sandbox::empty(), "new_cluster a 3; deletes_a_running_lane");
+    }
+
+    #[test]
+    #[ignore = "sweep"]
     fn three_hosts_of_four_lanes_lose_and_double_nothing() {
         let home = &Sandbox::empty();
         bank::open(home, 3);

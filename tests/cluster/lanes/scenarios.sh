@@ -71,6 +71,25 @@ refuses_wrong_starts() {
     [ "$(contents)" = "$(cat contents)" ]
 }
 
+# Needs three nodes. n3 loses the open files of one lane.
+deletes_a_running_lane() {
+    isxctl rebalance auto off --yes
+    isxctl service create one --replicas 1
+    set_lanes 2
+    local shard=$(isxctl shard list --service one -o name | head -1) lane=$ISX_DEV_DIR/n3/data/lanes/1
+    holder() { isxctl shard list --service one -o plain --columns REPLICAS | head -1 | grep -o 'n[0-9]'; }
+    move_to() { [ "$(holder)" = "$1" ] || isxctl shard move "$shard" --from "$(holder)" --to "$1" --yes --timeout 60s "${@:2}"; }
+    move_to n1
+    await 'isxctl node ok-to-stop n2'
+    mv "$lane" away
+    await '! isxctl node ok-to-stop n2'
+    fails 5 n3 isxctl node ok-to-stop n2
+    fails 5 ISX-1504 move_to n3
+    mv away "$lane"
+    await 'isxctl node ok-to-stop n2'
+    await 'move_to n3 --dry-run'
+}
+
 loses_and_regains_a_lane() {
     isxctl dev kill n1; mv "$data/lanes/2" away
     isxd forget-lane 2 --yes --config "$config"

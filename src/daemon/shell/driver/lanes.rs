@@ -67,6 +67,7 @@ impl Driver {
         if self.shared.node.lane() == 0 {
             return;
         }
+        self.shared.lanes.set_files_lost(self.shared.node.lane(), false);
         for session in Vec::from_iter(self.sessions.keys().copied()) {
             self.closed(session);
         }

@@ -25,7 +25,9 @@ impl Driver {
     pub(super) fn tell_disk_space(&mut self, clock: Clock) {
         let staging = self.shared.staging.clone();
         tokio::task::spawn_blocking(move || staging.sweep(snapshots::STAGED_FOR));
-        self.node.set_files_lost(self.data_files.are_lost());
+        let lanes = &self.shared.lanes;
+        lanes.set_files_lost(self.shared.node.lane(), self.data_files.are_lost());
+        self.node.set_files_lost(lanes.has_lost_files());
         match self.data_files.file_system(&self.shared.data_dir) {
             // ramfs and some FUSE file systems report no size.
             Ok(stat) if stat.f_blocks == 0 => {}

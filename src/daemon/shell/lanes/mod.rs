@@ -62,6 +62,8 @@ struct Slot {
     has_replicas: AtomicBool,
     /// The directory has accepted its store.
     is_admitted: AtomicBool,
+    /// Its open files were deleted or moved.
+    has_lost_files: AtomicBool,
 }
 
 impl Lanes {
@@ -201,6 +203,15 @@ impl Lanes {
 
     pub(super) fn set_utilization(&self, lane: u32, thousandths: u32) {
         self.slots[lane as usize].utilization.store(thousandths, Relaxed);
+    }
+
+    pub(super) fn set_files_lost(&self, lane: u32, are_lost: bool) {
+        self.slots[lane as usize].has_lost_files.store(are_lost, Relaxed);
+    }
+
+    /// Whether any lane has lost its files. Every lane then acts as if it had, because the directory judges a host by lane 0.
+    pub(super) fn has_lost_files(&self) -> bool {
+        self.slots.iter().any(|slot| slot.has_lost_files.load(Relaxed))
     }
 
     /// What lane 0 tells the directory.
