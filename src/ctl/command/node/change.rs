@@ -25,6 +25,7 @@ use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_protocol::token::Allowed;
 use isx_protocol::units::{MAINTENANCE, TOKEN_TTL};
+use isx_protocol::waits::some_of;
 
 /// What a drain is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -242,11 +243,20 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
             ask(&client, Request::MayStop { nodes: nodes.clone() }).await?;
             check_links(&cluster, &nodes)?;
             let document = json!({"schema": "isx.node.ok-to-stop/1", "ok": true, "nodes": names});
-            env.print_either(
-                &document,
-                &format!("yes: every shard goes on without {}\n", names.join(", ")),
-            )
+            env.print_either(&document, &safe_to_stop(&cluster, &names.join(", ")))
         }
+    }
+}
+
+/// The directory checks only the shards that have a replica on those nodes.
+fn safe_to_stop(cluster: &Cluster, names: &str) -> String {
+    let down = cluster.in_order().into_iter().filter(|health| health.tolerance() < 0);
+    match &Vec::from_iter(down.map(|health| health.shard.id.to_string()))[..] {
+        [] => format!("yes: every shard goes on without {names}\n"),
+        down => format!(
+            "yes: no further shard stops without {names}; already without a quorum: {}\n",
+            some_of(down)
+        ),
     }
 }
 
@@ -332,4 +342,23 @@ fn an_undrain_of_a_leaving_node_is_refused() {
     let error = unless_leaving(Response::Registered(info)).unwrap_err();
     assert_eq!(error.exit, exit::REFUSED);
     assert_eq!(error.next, ["isxctl node stay n1"]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::link::sample;
+
+    #[test]
+    fn a_safe_stop_names_the_shards_that_are_down_already() {
+        assert_eq!(
+            safe_to_stop(&sample::cluster(), "n4"),
+            "yes: every shard goes on without n4\n"
+        );
+        let text = safe_to_stop(&sample::cluster().without(&[NodeId(2), NodeId(3)]), "n4");
+        assert!(
+            text.starts_with("yes: no further shard stops without n4; already without a quorum: s-"),
+            "{text}"
+        );
+    }
 }
