@@ -337,6 +337,109 @@ incomplete_repairs() {
     fails 10 'desk/own +its parent room/own is skipped' undo_own
 }
 
+# `related PARENT CHILD` creates both services from their files, with history.
+related() {
+    isxctl schema apply --create -f "$1.toml" -f "$2.toml"
+    for service; do isxctl service set "$service" --keep-history 1d; done
+}
+# Waits for the messages of these entities, in this order.
+quiet() { for entity; do await "isxctl activity show $entity -o json | grep '\"outstanding\": 0'"; done; }
+
+actions_on_attach() {
+    printf '%s\n' 'service = "team"' 'fields.status.type = "string"' 'child_relation.ads = { service = "ad", on_delete = "cascade" }' \
+        '[[action]]' 'name = "inherit"' 'on = ["put", "patch", "attach"]' 'when = { field = "status", changed = true }' 'to = "ads"' \
+        'copy = { status = "status" }' > team.toml
+    printf '%s\n' 'service = "ad"' 'fields.status.type = "string"' 'parent_relation.team.service = "team"' > ad.toml
+    related team ad
+    team() { isxctl entity team "$@"; }
+    is_restored() {
+        quiet ad/own ad/plain team/t
+        says '"paused"' isxctl entity ad get own -o plain
+        says '"active"' isxctl entity ad get plain -o plain
+    }
+    team put t --data '{"status":"active","ads":[{"key":"own"},{"key":"plain"}]}' --wait children
+    quiet ad/own ad/plain team/t
+    isxctl entity ad patch own --set status=paused
+    isxctl backup create --to backups
+    restore() { isxctl restore run --from backups --service team --service ad --yes; }
+
+    local start=$(now)
+    team delete t --yes --wait children
+    says '3 created again' isxctl undo --by operator --since "$start" --yes
+    is_restored
+    says '3 already as before' isxctl undo --by operator --since "$start" --yes
+    start=$(now)
+    team delete t --yes --wait children
+    team revert t --at "$start" --yes
+    is_restored
+    team delete t --yes --wait children
+    says 'missing +3 created' restore
+    is_restored
+    # The child equals the backup until the parent's action arrives.
+    team patch t --set status=paused --wait children
+    restore
+    is_restored
+
+    printf '%s\n' '[[action]]' 'name = "expel"' 'on = ["attach"]' 'to = "ads"' 'detach = true' >> team.toml
+    isxctl schema apply -f team.toml
+    start=$(now)
+    isxctl entity ad delete own --yes
+    quiet ad/own
+    fails 10 'ad/own +an action of team/t has deleted or detached it' isxctl undo --by operator --since "$start" --yes
+    fails 10 'ad/own +an action of team/t has deleted or detached it' restore
+}
+
+actions_that_copy_times() {
+    printf '%s\n' 'service = "show"' 'fields.starts.type = "timestamp"' 'fields.name.type = "string"' 'child_relation.seats.service = "seat"' > plain.toml
+    printf '%s\n' '[[action]]' 'name = "move"' 'on = ["put", "patch", "attach"]' 'when = { field = "starts", changed = true }' 'to = "seats"' \
+        'copy = { starts = "starts" }' | cat plain.toml - > show.toml
+    printf '%s\n' 'service = "seat"' 'fields.starts.type = "timestamp"' 'fields.fees = { type = "integer", default = 0 }' \
+        'parent_relation.show.service = "show"' 'timer.charge.at = "starts"' \
+        'accept = [{ call = "charge", from = "seat", ops = [{ op = "inc", path = "fees", value = 1 }] }]' > seat.toml
+    related show seat
+    show() { isxctl entity show "$@"; }
+    local past=2020-01-01T00:00:00Z start
+    postpone() { start=$(now); show patch s --set starts=2090-01-01T00:00:00Z --wait children; }
+    undo() { isxctl undo --by operator --since "$start" --yes "$@"; }
+    restore() { isxctl restore run --from backups --service show --service seat --yes; }
+    # A restored fee could hide a second one, so this counts them in the timeline.
+    is_charged_once() {
+        says $past show get s -o plain
+        says $past isxctl entity seat get a -o plain
+        await '[ -z "$(isxctl entity seat timers a -o name)" ]'
+        [ "$(isxctl entity seat history a | grep -c 'by timer')" = 1 ]
+    }
+    show put s --data '{"starts":"'$past'","seats":[{"key":"a","starts":"'$past'"}]}' --wait children
+    await 'isxctl entity seat get a -o plain | grep \"fees\":1'
+    quiet seat/a show/s
+    isxctl backup create --to backups
+    local repeats='its action `move` would fire the timer `charge` again through seat/a'
+
+    start=$(now)
+    show patch s --set name=other
+    says '1 reverted' undo
+    postpone
+    fails 10 "$repeats" undo
+    fails 5 "$repeats" show revert s --at "$start" --force --yes
+    isxctl entity seat revert a --at "$start"
+    show revert s --at "$start" --yes
+    is_charged_once
+    postpone
+    fails 10 "$repeats" restore
+    restore
+    is_charged_once
+    postpone
+    isxctl schema apply -f plain.toml
+    says '2 reverted' undo
+    is_charged_once
+
+    isxctl schema apply -f show.toml
+    isxctl entity seat patch a --set starts=2090-01-01T00:00:00Z
+    start=$(now)
+    isxctl entity seat delete a --yes
+    fails 10 'the action `move` of show/s would set the timer `charge` anew' undo
+}
+
 # The command that an interrupted undo prints must cover the writes that were under way.
 interrupt_an_undo() {
     records 3000 '{"name":"right"}' | isxctl campaign import - -q > /dev/null

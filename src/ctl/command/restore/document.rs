@@ -14,6 +14,7 @@ use isx_protocol::tentative::Stage;
 use isx_protocol::timer::{Schedule, reason_prefix};
 use isx_state::entity::timers::schedule::{NamedTimer, Stage as TimerStage};
 
+use super::actions::{Actions, Attachment};
 use super::parents::Parents;
 use super::timers::{self, TimerCounts};
 use crate::backup::Link;
@@ -58,6 +59,8 @@ pub(super) enum Verdict {
     /// It has open reservations, or messages that wait.
     Reserved,
     Refused,
+    /// The actions that it has triggered may leave it or its children different from the backup. It also has another verdict.
+    Unsettled,
 }
 
 pub(super) struct Outcome {
@@ -66,6 +69,8 @@ pub(super) struct Outcome {
     /// The messages that the write sends, other than index entries.
     pub(super) messages: usize,
     pub(super) timers: TimerCounts,
+    /// The detail of [`Verdict::Unsettled`].
+    pub(super) unfinished: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -74,6 +79,11 @@ pub(super) struct Restorer<'a> {
     pub(super) service: &'a str,
     pub(super) exists: bool,
     pub(super) schema: Option<&'a Schema>,
+    pub(super) actions: Actions<'a>,
+    /// Whether its schema has actions for children that the restore also covers.
+    pub(super) acts_on_children: bool,
+    /// The backup's time. Unit: ms since 1970.
+    pub(super) cut_ms: u64,
     /// The cluster's feature level.
     pub(super) level: u32,
     /// False for a copy in another service, which must not act in the original's place.
@@ -88,12 +98,26 @@ impl Restorer<'_> {
     }
 
     pub(super) async fn restore(&self, saved: &Saved, parents: &Parents) -> Result<Outcome, CtlError> {
+        let mut outcome = self.write(saved, parents).await?;
+        // Its children are compared only when its actions have reached them. Even an unchanged entity can pass on its parent's action.
+        if self.acts_on_children
+            && !self.is_plan
+            && let Some(why) = self.actions.outstanding(self.service, &saved.key).await?
+        {
+            let why = format!("{why}, which may change its children; repeat the command later");
+            outcome.unfinished.get_or_insert(why);
+        }
+        Ok(outcome)
+    }
+
+    async fn write(&self, saved: &Saved, parents: &Parents) -> Result<Outcome, CtlError> {
         let plain = |verdict, detail: &str| {
             Ok(Outcome {
                 verdict,
                 detail: detail.to_owned(),
                 messages: 0,
                 timers: TimerCounts::default(),
+                unfinished: None,
             })
         };
         let (service, key) = (self.service.to_owned(), saved.key.clone());
@@ -112,6 +136,7 @@ impl Restorer<'_> {
         else {
             return Err(unexpected());
         };
+        let current = live.as_ref().map(|live| live.document.clone());
         let (verdict, condition, detail) = match live {
             None => (Verdict::Missing, Condition::IfAbsent, String::new()),
             Some(live) if live.document == saved.document && lasts_as_saved(live.expires_ms, saved.expires_ms) => {
@@ -129,6 +154,11 @@ impl Restorer<'_> {
         };
         if let Some(parent) = parents.deleted(&self.link.client, &saved.document).await? {
             let why = format!("its parent {parent} is deleted, and would delete it; restore the parent first");
+            return plain(Verdict::Refused, &why);
+        }
+        let repeated =
+            (self.actions).repeated_timer((&service, &key), current.as_deref(), &saved.document, self.cut_ms);
+        if let Some(why) = repeated.await? {
             return plain(Verdict::Refused, &why);
         }
         // A missing entity is restored whatever waits for it. Otherwise a handler would create it anew, without its state.
@@ -161,12 +191,24 @@ impl Restorer<'_> {
             })
             .await
         {
-            Ok(Response::Written(written)) => Ok(Outcome {
-                verdict,
-                detail,
-                messages: written.sent.len(),
-                timers,
-            }),
+            Ok(Response::Written(written)) => {
+                let attachment = match self.is_plan {
+                    true => Attachment::Intact,
+                    false => self.actions.finish_attaching(self.service, saved, &written).await?,
+                };
+                let (more, unfinished) = match attachment {
+                    Attachment::Intact => (0, None),
+                    Attachment::Rewritten(again) => (again.sent.len(), None),
+                    Attachment::Unfinished(why) => (0, Some(why)),
+                };
+                Ok(Outcome {
+                    verdict,
+                    detail,
+                    messages: written.sent.len() + more,
+                    timers,
+                    unfinished,
+                })
+            }
             Ok(_) => Err(unexpected()),
             Err(ClientError::Refused(error)) if error.code == Code::Exists && self.only_missing => {
                 plain(Verdict::Kept, "")

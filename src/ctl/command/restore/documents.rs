@@ -1,4 +1,5 @@
 //! Restores selected documents into a live cluster, as ordinary conditional writes.
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -12,6 +13,7 @@ use isx_state::backup::manifest::{Catalog, Manifest, Shard};
 use isx_state::backup::record::{Data, Entity};
 
 use super::Selection;
+use super::actions::Actions;
 use super::document::{Outcome, Restorer, Saved, Verdict};
 use super::parents::{Parents, cascades_to};
 use super::timers::TimerCounts;
@@ -26,7 +28,7 @@ const IN_FLIGHT: usize = 256;
 /// How many entities of each verdict a document lists, and how many a text does.
 const LISTED: (usize, usize) = (1_000, 5);
 /// The name of each verdict, and what a plan and a run say about it.
-const VERDICTS: [(Verdict, &str, [&str; 2]); 7] = [
+const VERDICTS: [(Verdict, &str, [&str; 2]); 8] = [
     (Verdict::Missing, "missing", ["to be created", "created"]),
     (Verdict::Changed, "changed", ["to be overwritten", "overwritten"]),
     (Verdict::Kept, "kept", ["changed since the backup"; 2]),
@@ -34,6 +36,7 @@ const VERDICTS: [(Verdict, &str, [&str; 2]); 7] = [
     (Verdict::Expired, "expired", ["past their time to live"; 2]),
     (Verdict::Reserved, "reserved", ["to be skipped", "skipped"]),
     (Verdict::Refused, "refused", ["that cannot be written", "not written"]),
+    (Verdict::Unsettled, "unsettled", ["whose actions need a check"; 2]),
 ];
 
 #[derive(Default)]
@@ -99,7 +102,7 @@ pub(super) async fn run(
         text = report.text(1);
     }
     env.print_either(&report.json(manifest, !is_plan), &text)?;
-    let is_partial = !is_plan && report.count(Verdict::Refused) + report.count(Verdict::Reserved) > 0;
+    let is_partial = !is_plan && report.verdicts.keys().any(|&verdict| verdict >= Verdict::Reserved);
     Ok(if is_partial { exit::PARTLY } else { exit::OK })
 }
 
@@ -244,13 +247,19 @@ impl Job<'_> {
             .index_state(self.services.first().unwrap_or(&"none"))
             .await?
             .level;
+        let names = self.target.services.iter().map(|service| &service.name);
+        let schemas = BTreeMap::from_iter(names.filter_map(|name| Some((name.clone(), schema_of(self.target, name)?))));
+        let actions = Actions {
+            client: &self.link.client,
+            schemas: &schemas,
+            is_patient: &Cell::new(true),
+        };
         for shard in shards {
             let service = self.selection.target.as_deref().unwrap_or(shard.range.service());
-            let schema = schema_of(self.target, service);
-            let pools = schema.as_ref().map_or(&[][..], |schema| &schema.pools);
+            let schema = schemas.get(service);
+            let pools = schema.map_or(&[][..], |schema| &schema.pools);
             let cascades = |relation: &&ParentRelation| {
-                schema_of(self.target, &relation.service)
-                    .is_some_and(|parent| cascades_to(&parent).any(|child| child == service))
+                (schemas.get(&relation.service)).is_some_and(|parent| cascades_to(parent).any(|child| child == service))
             };
             report.parents.cascading = schema
                 .iter()
@@ -262,7 +271,16 @@ impl Job<'_> {
                 link: self.link,
                 service,
                 exists: !is_plan || has(self.target, service),
-                schema: schema.as_ref(),
+                schema,
+                actions,
+                acts_on_children: schema.is_some_and(|schema| {
+                    (schema
+                        .actions
+                        .iter()
+                        .filter_map(|action| schema.child_relation(&action.to)))
+                    .any(|relation| self.services.contains(&relation.service.as_str()))
+                }),
+                cut_ms: self.manifest.cut_ms,
                 level,
                 restores_timers: service == shard.range.service(),
                 only_missing: self.selection.only_missing,
@@ -343,8 +361,9 @@ impl Report {
                 .schema
                 .is_some_and(|schema| cascades_to(schema).next().is_some());
         let mut planned = Vec::new();
+        let parents = std::mem::take(&mut self.parents);
         let mut outcomes = stream::iter(batch)
-            .map(|saved| restorer.restore(saved, &self.parents))
+            .map(|saved| restorer.restore(saved, &parents))
             .buffered(IN_FLIGHT)
             .zip(stream::iter(batch));
         while let Some((outcome, saved)) = outcomes.next().await {
@@ -353,22 +372,32 @@ impl Report {
                 detail,
                 messages,
                 timers,
+                unfinished,
             } = outcome?;
-            let (count, listed) = self.verdicts.entry(verdict).or_default();
-            *count += 1;
+            let entity = format!("{}/{}", restorer.service, saved.key);
+            if let Some(why) = unfinished {
+                self.add(Verdict::Unsettled, entity.clone(), why);
+            }
+            self.add(verdict, entity, detail);
             self.messages += messages;
             self.timers.add(timers);
             self.inboxes += u64::from(saved.had_inbox && [Verdict::Missing, Verdict::Changed].contains(&verdict));
-            if listed.len() < LISTED.0 && ![Verdict::Same, Verdict::Kept].contains(&verdict) {
-                listed.push((format!("{}/{}", restorer.service, saved.key), detail));
-            }
             if plans_parents && verdict == Verdict::Missing {
                 planned.push(Position::new(restorer.service, &saved.key));
             }
         }
         drop(outcomes);
+        self.parents = parents;
         self.parents.planned.extend(planned);
         Ok(())
+    }
+
+    fn add(&mut self, verdict: Verdict, entity: String, detail: String) {
+        let (count, listed) = self.verdicts.entry(verdict).or_default();
+        *count += 1;
+        if listed.len() < LISTED.0 && ![Verdict::Same, Verdict::Kept].contains(&verdict) {
+            listed.push((entity, detail));
+        }
     }
 
     fn count(&self, verdict: Verdict) -> u64 {

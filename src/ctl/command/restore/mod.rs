@@ -1,10 +1,12 @@
 //! `isxctl restore`: a whole backup into an empty cluster, or documents into a live one.
+pub(super) mod actions;
 pub(super) mod document;
 pub(super) mod documents;
 pub(super) mod exact;
 mod parents;
 pub(super) mod remaining;
 pub(super) mod source;
+mod timer_copies;
 pub(super) mod timers;
 
 use clap::{Args, Subcommand};

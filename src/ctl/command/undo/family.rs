@@ -1,6 +1,6 @@
 //! Keeps the undo of parents and children in step.
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -8,19 +8,23 @@ use isx_client::TimelineQuery;
 use isx_protocol::history::SentMessage;
 use isx_protocol::history::json::name_of;
 use isx_protocol::key::Position;
-use isx_protocol::outcome::ALL_CHILDREN;
-use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::Document;
 
 use super::job::Job;
 use super::select::{Finding, Verdict};
+use crate::command::restore::actions::Actions;
 use crate::error::CtlError;
-use crate::link::{is_deleted, unexpected};
-use crate::render::text::counted;
-
-const POLL: Duration = Duration::from_millis(20);
+use crate::link::is_deleted;
 
 impl Job<'_> {
+    pub(super) fn actions(&self) -> Actions<'_> {
+        Actions {
+            client: self.client,
+            schemas: &self.schemas,
+            is_patient: &self.is_patient,
+        }
+    }
+
     /// Waits until a parent's messages have arrived, and lists those that cannot be undone. It then knows when the last one was sent.
     /// Returns false if some have not arrived.
     pub(super) async fn follow_messages(
@@ -43,7 +47,7 @@ impl Job<'_> {
                     .skip(&Position::new(child, "*"), Verdict::Incomplete, &why);
             }
         }
-        if let Some(why) = self.outstanding(service, key).await? {
+        if let Some(why) = self.actions().outstanding(service, key).await? {
             self.report.borrow_mut().skip(&entity, Verdict::Pending, &why);
             return Ok(false);
         }
@@ -51,52 +55,6 @@ impl Job<'_> {
             finding.last_ms = finding.last_ms.max(self.end_of(service, key, version).await?);
         }
         Ok(true)
-    }
-
-    /// Waits for an entity's messages while they make progress, and describes those that remain.
-    async fn outstanding(&self, service: &str, key: &str) -> Result<Option<String>, CtlError> {
-        let (mut deadline, mut progress) = (Instant::now(), None);
-        for relation in self
-            .schemas
-            .get(service)
-            .into_iter()
-            .flat_map(|schema| &schema.children)
-        {
-            // This pair exists while any message is outstanding, or has yet to be sent in a later page.
-            let request = Request::Activities {
-                service: service.to_owned(),
-                key: key.to_owned(),
-                with: Some(Position::new(&relation.service, ALL_CHILDREN)),
-                after: None,
-                limit: 1,
-            };
-            loop {
-                let Response::Activities(view) = self.client.request(request.clone()).await? else {
-                    return Err(unexpected());
-                };
-                if view.pairs.is_empty() {
-                    break;
-                }
-                let state = Some((view.outstanding, view.sessions));
-                if std::mem::replace(&mut progress, state) != state {
-                    deadline = Instant::now() + self.client.timeout();
-                }
-                if !self.pause(deadline).await {
-                    let count = view.outstanding.max(1) as usize;
-                    return Ok(Some(format!("{} outstanding", counted(count, "message"))));
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    /// Pauses before the next poll. Returns false if this wait or an earlier one has reached its deadline.
-    async fn pause(&self, deadline: Instant) -> bool {
-        self.is_patient.set(self.is_patient.get() && Instant::now() < deadline);
-        if self.is_patient.get() {
-            tokio::time::sleep(POLL).await;
-        }
-        self.is_patient.get()
     }
 
     /// The last time at which this version was the current one, by its shard's clock. Unit: ms since 1970.
@@ -157,7 +115,7 @@ impl Job<'_> {
                     return Ok(Some(child));
                 }
             }
-            if children.is_empty() || self.env.only_tries() || !self.pause(deadline).await {
+            if children.is_empty() || self.env.only_tries() || !self.actions().pause(deadline).await {
                 return Ok(None);
             }
         }
@@ -183,7 +141,7 @@ impl Job<'_> {
     }
 
     /// An action must not meet a cascade that is under way, a delete must not cascade to children that stay, and a child must not join
-    /// a deleted parent, which would delete it.
+    /// a deleted parent, which would delete it. No action may fire a timer again.
     pub(super) async fn relation_obstacle(
         &self,
         service: &str,
@@ -195,7 +153,7 @@ impl Job<'_> {
         };
         let planned = |service: &str, key: &str| self.planned.borrow().get(&Position::new(service, key)).copied();
         if !finding.sent.is_empty()
-            && let Some(why) = self.outstanding(service, key).await?
+            && let Some(why) = self.actions().outstanding(service, key).await?
         {
             return Ok(Some((Verdict::Pending, why)));
         }
@@ -220,7 +178,12 @@ impl Job<'_> {
                 )));
             }
         }
-        Ok(None)
+        let Some(target) = &finding.target.document else {
+            return Ok(None);
+        };
+        let (actions, current) = (self.actions(), finding.current.document.as_deref());
+        let why = actions.repeated_timer((service, key), current, target, finding.last_ms);
+        Ok(why.await?.map(|why| (Verdict::Refused, why)))
     }
 
     /// The services that a change of these can cascade to, and these themselves.

@@ -16,7 +16,7 @@ use isx_protocol::history::json::name_of;
 use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch, Removed};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level;
-use isx_protocol::request::{Change, Condition, Request, Response, Write};
+use isx_protocol::request::{Change, Condition, Request, Response, Write, Written};
 use isx_protocol::schema::Schema;
 use isx_protocol::timer::Timer;
 use isx_protocol::units::instant_text;
@@ -26,6 +26,7 @@ use super::cleared::declared_timers;
 use super::report::Report;
 use super::select::{ERASED, Examination, Finding, Parents, Selection, Verdict};
 use crate::command::quota;
+use crate::command::restore::actions::{Actions, Attachment};
 use crate::command::restore::document::{Saved, change};
 use crate::command::restore::timers;
 use crate::environment::Environment;
@@ -50,6 +51,8 @@ pub(super) struct Job<'a> {
     revert: Option<bool>,
     /// False once some messages have not arrived in time. The others are then not waited for.
     pub(super) is_patient: Cell<bool>,
+    /// The same for the actions on `attach`. A signal does not end those waits, because a later run could not repair the children.
+    awaits_attachments: Cell<bool>,
     /// Whether some parent of this pass has sent messages.
     has_sent: Cell<bool>,
     /// After a signal or an error, the pass finishes the entities that it has begun, so that the report has all its writes.
@@ -84,6 +87,7 @@ impl<'a> Job<'a> {
             operator: env.own_name()?,
             revert,
             is_patient: Cell::new(true),
+            awaits_attachments: Cell::new(true),
             has_sent: Cell::default(),
             is_stopping: Cell::default(),
             report: RefCell::default(),
@@ -150,6 +154,7 @@ impl<'a> Job<'a> {
             self.planned.take(),
         );
         self.is_patient.set(true);
+        self.awaits_attachments.set(true);
         self.has_sent.set(false);
         let mut deletes = Vec::new();
         for candidates in all {
@@ -374,9 +379,8 @@ impl<'a> Job<'a> {
         }
         match result {
             Ok(written) => {
-                self.report.borrow_mut().wrote(&written);
-                (finding.last_ms, finding.own_version) = (written.updated_ms, Some(written.version));
-                finding.has_sent |= !written.sent.is_empty();
+                self.note_write(finding, &written);
+                self.finish_attaching(service, finding, &written).await?;
             }
             Err(ClientError::Refused(error)) if matches!(error.code, Code::VersionConflict | Code::Exists) => {
                 return Ok(false);
@@ -389,6 +393,33 @@ impl<'a> Job<'a> {
             Err(error) => return Err(error.into()),
         }
         Ok(true)
+    }
+
+    fn note_write(&self, finding: &mut Finding, written: &Written) {
+        self.report.borrow_mut().wrote(written);
+        (finding.last_ms, finding.own_version) = (written.updated_ms, Some(written.version));
+        finding.has_sent |= !written.sent.is_empty();
+    }
+
+    async fn finish_attaching(&self, service: &str, finding: &mut Finding, written: &Written) -> Result<(), CtlError> {
+        let Some(document) = finding.target.document.clone().filter(|_| !self.env.only_tries()) else {
+            return Ok(());
+        };
+        let actions = Actions {
+            is_patient: &self.awaits_attachments,
+            ..self.actions()
+        };
+        let saved = Saved::new(&written.key, document, finding.target.expires_ms);
+        // An error can leave the second write without an answer.
+        self.report.borrow_mut().unanswered += 1;
+        let attachment = actions.finish_attaching(service, &saved, written).await?;
+        self.report.borrow_mut().unanswered -= 1;
+        match attachment {
+            Attachment::Intact => {}
+            Attachment::Rewritten(written) => self.note_write(finding, &written),
+            Attachment::Unfinished(why) => finding.overwritten = Some(why),
+        }
+        Ok(())
     }
 
     async fn change(&self, service: &str, key: &str, finding: &mut Finding) -> Result<Change, CtlError> {

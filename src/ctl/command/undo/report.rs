@@ -15,7 +15,7 @@ const WRITES_LISTED: usize = 1_000;
 /// How many writes and how many skips of each kind a text lists.
 const LINES: (usize, usize) = (3, 20);
 /// The name of each verdict, and what a plan and a run say about it.
-const VERDICTS: [(Verdict, &str, [&str; 2]); 12] = [
+const VERDICTS: [(Verdict, &str, [&str; 2]); 13] = [
     (Verdict::Revert, "revert", ["to revert", "reverted"]),
     (Verdict::Delete, "delete", ["to delete", "deleted"]),
     (Verdict::Create, "create", ["to create again", "created again"]),
@@ -47,6 +47,11 @@ const VERDICTS: [(Verdict, &str, [&str; 2]); 12] = [
         Verdict::PoolLost,
         "poolLost",
         ["unfinished: the schema no longer declares a pool that had a confirmed amount"; 2],
+    ),
+    (
+        Verdict::Overwritten,
+        "overwritten",
+        ["unfinished: attaching it to its parent has triggered an action"; 2],
     ),
 ];
 
@@ -81,6 +86,9 @@ impl Report {
             );
             let detail = format!("if the pool returns without that amount, reset {}", pools.join(", "));
             self.skip(entity, Verdict::PoolLost, &detail);
+        }
+        if let Some(why) = &finding.overwritten {
+            self.skip(entity, Verdict::Overwritten, why);
         }
         let (count, listed) = self.verdicts.entry(finding.verdict).or_default();
         *count += 1;

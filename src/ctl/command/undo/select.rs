@@ -60,6 +60,8 @@ pub(super) enum Verdict {
     TimerLost,
     /// It was created again, but without the confirmed amount of a pool that the schema no longer declares.
     PoolLost,
+    /// It was written, but its parent's action on `attach` has changed it, or still may.
+    Overwritten,
 }
 
 impl Verdict {
@@ -139,6 +141,8 @@ pub(super) struct Finding {
     pub(super) has_lost_timer: bool,
     /// The confirmed amounts that the write cannot restore, for the report.
     pub(super) lost_pools: Vec<(String, i64)>,
+    /// The detail of [`Verdict::Overwritten`].
+    pub(super) overwritten: Option<String>,
 }
 
 pub(super) struct Examination<'a> {
@@ -341,6 +345,7 @@ impl<'a> Examination<'a> {
             sent: later.sent,
             has_lost_timer: false,
             lost_pools: Vec::new(),
+            overwritten: None,
         })
     }
 }
