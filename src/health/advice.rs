@@ -56,8 +56,9 @@ pub const CODES: [(&str, &str); 68] = [
         "DATA_DELETED",
         "The files of a running node were deleted, moved or replaced. The node still has them open, and loses its replicas when it stops. \
          It hands over its leaderships, its replicas move if another node is free, and a shard refuses writes if all its voters are \
-         affected. If the files were only moved, move them back. Otherwise take a backup now, before any node stops. Then replace the \
-         affected nodes one by one. If a shard has no other replicas, restore the backup into a new cluster.",
+         affected. If the files were only moved within their file system, move them back. Otherwise take a backup now, before \
+         any node stops. Then replace the affected nodes one by one. \
+         If a shard has no other replicas, restore the backup into a new cluster.",
     ),
     (
         "LOSS_ACCEPTED",
