@@ -35,3 +35,16 @@ impl Signals {
         Err(CtlError::new(exit::INTERRUPTED, "interrupted"))
     }
 }
+
+/// The first signal calls `stop` and waits for the work to end. The second one cancels the work.
+pub(crate) async fn run_until_stopped<T>(
+    work: impl Future<Output = Result<T, CtlError>>,
+    stop: impl FnOnce(),
+) -> Result<T, CtlError> {
+    let (mut signals, mut work) = (Signals::catch()?, std::pin::pin!(work));
+    if let Ok(result) = signals.interrupt(async { Ok(work.as_mut().await) }).await {
+        return result;
+    }
+    stop();
+    signals.interrupt(work).await
+}

@@ -380,6 +380,20 @@ actions_on_attach() {
     restore
     is_restored
 
+    # An interrupted restore finishes the children that it has begun, because --only-missing would then pass over them.
+    seq 600 | sed 's/.*/{"key":"many-&","document":{"team":"t","status":"paused"}}/' > many.jsonl
+    for _ in attached paused; do isxctl entity ad import many.jsonl --yes -q > /dev/null; await delivered; done
+    isxctl backup create --to many
+    team delete t --yes --wait children
+    local again=(restore run --from many --service team --service ad --only-missing --yes --timeout 60s) code=0
+    command isxctl "${again[@]}" &
+    await 'isxctl entity ad get many-1'
+    kill $! || true; wait $! || code=$?
+    [ $code = 130 ] || [ $code = 0 ]
+    isxctl "${again[@]}"
+    [ "$(isxctl entity ad export -q | grep -c paused)" = 601 ]
+
+    fails 3 'team/typo does not exist' team revert typo --at 0s
     printf '%s\n' '[[action]]' 'name = "expel"' 'on = ["attach"]' 'to = "ads"' 'detach = true' >> team.toml
     isxctl schema apply -f team.toml
     start=$(now)
@@ -433,11 +447,30 @@ actions_that_copy_times() {
     says '2 reverted' undo
     is_charged_once
 
+    sed 's/"seat"/"copy"/; /parent_relation/d; /^service/a fields.show.type = "string"' seat.toml | isxctl service create copy --replicas 1 --schema -
+    isxctl restore run --from backups --service seat --as copy --yes
+    [ -z "$(isxctl entity copy timers a -o name)" ]
+    says '"fees":1' isxctl entity copy get a -o plain
+
     isxctl schema apply -f show.toml
     isxctl entity seat patch a --set starts=2090-01-01T00:00:00Z
     start=$(now)
     isxctl entity seat delete a --yes
     fails 10 'the action `move` of show/s would set the timer `charge` anew' undo
+
+    # The parent's timer falls due while the family is deleted.
+    printf '%s\n' 'accept = [{ call = "rename", from = "show", set = { name = "over" } }]' | cat - show.toml > timed.toml
+    isxctl schema apply -f timed.toml
+    show put late --data '{"seats":[{"key":"late"}]}' --wait children
+    local due=$(($(date +%s) + 5))
+    show commit late --data '{"timers":[{"name":"rename","at":"'$(date -ud @$due +%FT%TZ)'"}]}'
+    isxctl backup create --to backups
+    start=$(now)
+    show delete late --yes --wait children
+    await "((\$(date +%s) > $due))"
+    fails 10 'show/late +its overdue timer fires before its children' undo --dry-run
+    says 'show/late +its overdue timer fires before its children' isxctl restore plan --from backups --service show --service seat
+    fails 10 'show/late +its overdue timer fires before its children' undo
 }
 
 # The command that an interrupted undo prints must cover the writes that were under way.

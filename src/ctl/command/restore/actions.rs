@@ -19,6 +19,8 @@ use crate::link::unexpected;
 use crate::render::text::counted;
 
 const POLL: Duration = Duration::from_millis(20);
+pub(crate) const EARLY_TIMER: &str =
+    "its overdue timer fires before its children are restored, so they can miss the actions that it triggers";
 
 #[derive(Clone, Copy)]
 pub(crate) struct Actions<'a> {
@@ -35,6 +37,13 @@ pub(crate) enum Attachment {
     Rewritten(Written),
     /// Why it may lack the document that was written.
     Unfinished(String),
+}
+
+/// The services of the children that receive an action when the entity's document changes.
+pub(crate) fn acted_on(schema: &Schema) -> impl Iterator<Item = &str> {
+    (schema.actions.iter())
+        .filter(|action| action.on.contains(&ChangeKind::Put) || action.on.contains(&ChangeKind::Patch))
+        .filter_map(|action| Some(schema.child_relation(&action.to)?.service.as_str()))
 }
 
 impl Actions<'_> {

@@ -14,7 +14,7 @@ use isx_protocol::tentative::Stage;
 use isx_protocol::timer::{Schedule, reason_prefix};
 use isx_state::entity::timers::schedule::{NamedTimer, Stage as TimerStage};
 
-use super::actions::{Actions, Attachment};
+use super::actions::{Actions, Attachment, EARLY_TIMER};
 use super::parents::Parents;
 use super::timers::{self, TimerCounts};
 use crate::backup::Link;
@@ -86,7 +86,7 @@ pub(super) struct Restorer<'a> {
     pub(super) cut_ms: u64,
     /// The cluster's feature level.
     pub(super) level: u32,
-    /// False for a copy in another service, which must not act in the original's place.
+    /// False for a copy in another service, which gets only the timers that its own schema declares.
     pub(super) restores_timers: bool,
     pub(super) only_missing: bool,
     pub(super) is_plan: bool,
@@ -99,6 +99,9 @@ impl Restorer<'_> {
 
     pub(super) async fn restore(&self, saved: &Saved, parents: &Parents) -> Result<Outcome, CtlError> {
         let mut outcome = self.write(saved, parents).await?;
+        if self.acts_on_children && outcome.timers.overdue > 0 {
+            outcome.unfinished.get_or_insert(EARLY_TIMER.to_owned());
+        }
         // Its children are compared only when its actions have reached them. Even an unchanged entity can pass on its parent's action.
         if self.acts_on_children
             && !self.is_plan
@@ -174,7 +177,7 @@ impl Restorer<'_> {
                 Ok(saved) => timers::restore(&saved, &live.timers, self.schema, self.level),
                 Err(why) => return plain(Verdict::Reserved, why),
             },
-            false => Default::default(),
+            false => timers::keep_fired(&saved.timers, self.schema, self.level),
         };
         let write = Write {
             service,

@@ -13,7 +13,7 @@ use isx_state::backup::manifest::{Catalog, Manifest, Shard};
 use isx_state::backup::record::{Data, Entity};
 
 use super::Selection;
-use super::actions::Actions;
+use super::actions::{Actions, acted_on};
 use super::document::{Outcome, Restorer, Saved, Verdict};
 use super::parents::{Parents, cascades_to};
 use super::timers::TimerCounts;
@@ -23,6 +23,7 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::timestamp;
+use crate::signals::run_until_stopped;
 
 const IN_FLIGHT: usize = 256;
 /// How many entities of each verdict a document lists, and how many a text does.
@@ -58,6 +59,8 @@ struct Job<'a> {
     manifest: &'a Manifest,
     selection: &'a Selection,
     services: Vec<&'a str>,
+    /// After a signal, the run finishes the entities that it has begun, because a child can need a second write.
+    is_stopping: Cell<bool>,
 }
 
 pub(super) async fn run(
@@ -85,6 +88,7 @@ pub(super) async fn run(
         manifest,
         selection,
         services,
+        is_stopping: Cell::new(false),
     };
     // The plan reads every chunk, so damage shows before the first write.
     let mut report = job.pass(true).await?;
@@ -98,7 +102,8 @@ pub(super) async fn run(
             report.count(Verdict::Changed)
         ))?;
         job.create_target().await?;
-        report = job.pass(false).await.map_err(|error| error.next(env.again(&[], &[])))?;
+        let run = run_until_stopped(job.pass(false), || job.is_stopping.set(true));
+        report = run.await.map_err(|error| error.next(env.again(&[], &[])))?;
         text = report.text(1);
     }
     env.print_either(&report.json(manifest, !is_plan), &text)?;
@@ -273,13 +278,8 @@ impl Job<'_> {
                 exists: !is_plan || has(self.target, service),
                 schema,
                 actions,
-                acts_on_children: schema.is_some_and(|schema| {
-                    (schema
-                        .actions
-                        .iter()
-                        .filter_map(|action| schema.child_relation(&action.to)))
-                    .any(|relation| self.services.contains(&relation.service.as_str()))
-                }),
+                acts_on_children: schema
+                    .is_some_and(|schema| acted_on(schema).any(|child| self.services.contains(&child))),
                 cut_ms: self.manifest.cut_ms,
                 level,
                 restores_timers: service == shard.range.service(),
@@ -334,10 +334,10 @@ impl Job<'_> {
                 }
                 // The last entity's pools and timers may follow in the next chunk.
                 let last = batch.pop();
-                report.add_all(restorer, &batch).await?;
+                report.add_all(restorer, &batch, &self.is_stopping).await?;
                 batch = Vec::from_iter(last);
             }
-            report.add_all(restorer, &batch).await?;
+            report.add_all(restorer, &batch, &self.is_stopping).await?;
         }
         bar.finish_and_clear();
         match absent.first() {
@@ -355,14 +355,19 @@ impl Job<'_> {
 }
 
 impl Report {
-    async fn add_all(&mut self, restorer: Restorer<'_>, batch: &[Saved]) -> Result<(), CtlError> {
+    async fn add_all(
+        &mut self,
+        restorer: Restorer<'_>,
+        batch: &[Saved],
+        is_stopping: &Cell<bool>,
+    ) -> Result<(), CtlError> {
         let plans_parents = restorer.is_plan
             && restorer
                 .schema
                 .is_some_and(|schema| cascades_to(schema).next().is_some());
         let mut planned = Vec::new();
         let parents = std::mem::take(&mut self.parents);
-        let mut outcomes = stream::iter(batch)
+        let mut outcomes = stream::iter(batch.iter().take_while(|_| !is_stopping.get()))
             .map(|saved| restorer.restore(saved, &parents))
             .buffered(IN_FLIGHT)
             .zip(stream::iter(batch));
@@ -389,7 +394,10 @@ impl Report {
         drop(outcomes);
         self.parents = parents;
         self.parents.planned.extend(planned);
-        Ok(())
+        match is_stopping.get() {
+            true => Err(CtlError::new(exit::INTERRUPTED, "interrupted")),
+            false => Ok(()),
+        }
     }
 
     fn add(&mut self, verdict: Verdict, entity: String, detail: String) {

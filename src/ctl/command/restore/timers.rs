@@ -13,7 +13,7 @@ pub(crate) struct TimerCounts {
     /// Timers that had not fired in the backup.
     pub(super) restored: u64,
     /// Those of them whose time has passed since.
-    pub(super) overdue: u64,
+    pub(crate) overdue: u64,
     /// Timers that were set after the backup.
     pub(super) cancelled: u64,
     /// Timers of the schema that had fired, and may fire again: under a new name and message, or below feature level 3.
@@ -73,6 +73,13 @@ pub(crate) fn restore(
         }
     }
     (commit, counts)
+}
+
+/// The parts of a commit that keep a schema's timers from firing again in a copy of an entity.
+pub(super) fn keep_fired(saved: &[NamedTimer], schema: Option<&Schema>, level: u32) -> (Commit, TimerCounts) {
+    let has_rules = schema.is_some_and(|schema| schema.timers().next().is_some());
+    let fired = (saved.iter()).filter(|named| has_rules && named.is_declared && named.stage == Stage::Fired);
+    restore(&Vec::from_iter(fired.cloned()), &[], schema, level)
 }
 
 impl TimerCounts {

@@ -26,7 +26,7 @@ use super::cleared::declared_timers;
 use super::report::Report;
 use super::select::{ERASED, Examination, Finding, Parents, Selection, Verdict};
 use crate::command::quota;
-use crate::command::restore::actions::{Actions, Attachment};
+use crate::command::restore::actions::{Actions, Attachment, EARLY_TIMER, acted_on};
 use crate::command::restore::document::{Saved, change};
 use crate::command::restore::timers;
 use crate::environment::Environment;
@@ -289,7 +289,10 @@ impl<'a> Job<'a> {
             .filter(|finding| !finding.verdict.is_skip() && self.revert != Some(true))
             && let Some(sent) = finding.sent.iter().find(|sent| !self.is_for_child(service, sent))
         {
-            finding.detail = format!("its schema sent `{}` to {}", sent.action, name_of(&sent.to));
+            finding.detail = match (sent.action.as_str(), finding.delete) {
+                ("cancel", Some(_)) => format!("its delete sent `cancel` to {}", name_of(&sent.to)),
+                (action, _) => format!("its schema sent `{action}` to {}", name_of(&sent.to)),
+            };
             finding.verdict = Verdict::SideEffects;
         }
         Ok(finding)
@@ -417,7 +420,7 @@ impl<'a> Job<'a> {
         match attachment {
             Attachment::Intact => {}
             Attachment::Rewritten(written) => self.note_write(finding, &written),
-            Attachment::Unfinished(why) => finding.overwritten = Some(why),
+            Attachment::Unfinished(why) => finding.unsettled = Some(why),
         }
         Ok(())
     }
@@ -452,7 +455,13 @@ impl<'a> Job<'a> {
             let is_needed = |own: &Timer| is_set_anew(own) && !finding.fired.contains(own);
             !(*is_declared && has_rule(timer)) || wanted.iter().find(is_alike).is_some_and(is_needed)
         });
-        let (parts, _) = timers::restore(&saved.timers, &[], schema, level::HISTORY);
+        let (parts, counts) = timers::restore(&saved.timers, &[], schema, level::HISTORY);
+        if counts.overdue > 0
+            && !finding.sent.is_empty()
+            && schema.is_some_and(|schema| acted_on(schema).next().is_some())
+        {
+            finding.unsettled = Some(EARLY_TIMER.to_owned());
+        }
         let fired = finding.fired.iter().filter(|timer| is_set_anew(timer));
         let parts = fired.fold(parts, |parts, timer| parts.restore_timer(timer.clone(), true));
         Ok(change(&saved, true, parts))

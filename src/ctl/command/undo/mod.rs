@@ -22,7 +22,7 @@ use crate::exit;
 use crate::link::Services;
 use crate::render::shell::command;
 use crate::render::text;
-use crate::signals::Signals;
+use crate::signals::run_until_stopped;
 
 /// Clocks that differ by more than this get a warning or an error. Unit: ms.
 const CLOCK_SKEW_MS: u64 = 2_000;
@@ -131,7 +131,7 @@ pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
         env.say((job.report.borrow().text(false) + &note_lines(&notes)).trim_end());
         env.consent(&format!("undo the changes by {} to {writes} entities", args.by))?;
         let began_ms = text::now_ms();
-        let result = run_until_signal(&job, &candidates).await;
+        let result = run_until_stopped(job.pass(&candidates), || job.stop()).await;
         let (mut written, unanswered) = (job.report.borrow().written, job.report.borrow().unanswered);
         if unanswered > 0 {
             // Such a write can have any time in the run, and can be committed a little later.
@@ -182,16 +182,6 @@ pub(crate) async fn undo(env: &Environment, args: UndoArgs) -> Ended {
     })
 }
 
-/// The first signal waits for the writes that are under way, and the second one does not.
-async fn run_until_signal(job: &Job<'_>, candidates: &[Candidates]) -> Result<(), CtlError> {
-    let (mut signals, mut pass) = (Signals::catch()?, std::pin::pin!(job.pass(candidates)));
-    if let Ok(result) = signals.interrupt(async { Ok(pass.as_mut().await) }).await {
-        return result;
-    }
-    job.stop();
-    signals.interrupt(pass).await
-}
-
 pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -> Ended {
     let (client, key) = (env.connect().await?, args.key.as_str());
     let at = args.at.unwrap_or(At::Version(args.to.unwrap_or_default()));
@@ -202,6 +192,12 @@ pub(crate) async fn revert(env: &Environment, service: &str, args: RevertArgs) -
     );
     let finding = job.examine(service, key, &selection).await?;
     let current = finding.as_ref().map_or(target, |finding| finding.current.version);
+    if current == 0 {
+        return Err(CtlError::new(
+            exit::NOT_FOUND,
+            format!("{service}/{key} does not exist, and has no history"),
+        ));
+    }
     if let Some(wanted) = args.if_version.filter(|&wanted| wanted != current) {
         return Err(CtlError::new(
             exit::CONFLICT,

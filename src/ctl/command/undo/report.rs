@@ -49,9 +49,9 @@ const VERDICTS: [(Verdict, &str, [&str; 2]); 13] = [
         ["unfinished: the schema no longer declares a pool that had a confirmed amount"; 2],
     ),
     (
-        Verdict::Overwritten,
-        "overwritten",
-        ["unfinished: attaching it to its parent has triggered an action"; 2],
+        Verdict::Unsettled,
+        "unsettled",
+        ["unfinished: its actions need a check"; 2],
     ),
 ];
 
@@ -87,8 +87,8 @@ impl Report {
             let detail = format!("if the pool returns without that amount, reset {}", pools.join(", "));
             self.skip(entity, Verdict::PoolLost, &detail);
         }
-        if let Some(why) = &finding.overwritten {
-            self.skip(entity, Verdict::Overwritten, why);
+        if let Some(why) = &finding.unsettled {
+            self.skip(entity, Verdict::Unsettled, why);
         }
         let (count, listed) = self.verdicts.entry(finding.verdict).or_default();
         *count += 1;

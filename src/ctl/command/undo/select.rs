@@ -60,8 +60,8 @@ pub(super) enum Verdict {
     TimerLost,
     /// It was created again, but without the confirmed amount of a pool that the schema no longer declares.
     PoolLost,
-    /// It was written, but its parent's action on `attach` has changed it, or still may.
-    Overwritten,
+    /// It was written, but the actions that this triggers can leave it or its children in a wrong state.
+    Unsettled,
 }
 
 impl Verdict {
@@ -141,8 +141,8 @@ pub(super) struct Finding {
     pub(super) has_lost_timer: bool,
     /// The confirmed amounts that the write cannot restore, for the report.
     pub(super) lost_pools: Vec<(String, i64)>,
-    /// The detail of [`Verdict::Overwritten`].
-    pub(super) overwritten: Option<String>,
+    /// The detail of [`Verdict::Unsettled`].
+    pub(super) unsettled: Option<String>,
 }
 
 pub(super) struct Examination<'a> {
@@ -345,7 +345,7 @@ impl<'a> Examination<'a> {
             sent: later.sent,
             has_lost_timer: false,
             lost_pools: Vec::new(),
-            overwritten: None,
+            unsettled: None,
         })
     }
 }
