@@ -462,7 +462,8 @@ actions_that_copy_times() {
     printf '%s\n' 'accept = [{ call = "rename", from = "show", set = { name = "over" } }]' | cat - show.toml > timed.toml
     isxctl schema apply -f timed.toml
     show put late --data '{"seats":[{"key":"late"}]}' --wait children
-    local due=$(($(date +%s) + 5))
+    # The backup and the delete must end before this time, also on a busy machine.
+    local due=$(($(date +%s) + 30))
     show commit late --data '{"timers":[{"name":"rename","at":"'$(date -ud @$due +%FT%TZ)'"}]}'
     isxctl backup create --to backups
     start=$(now)
