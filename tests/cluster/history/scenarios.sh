@@ -457,6 +457,16 @@ actions_that_copy_times() {
     start=$(now)
     isxctl entity seat delete a --yes
     fails 10 'the action `move` of show/s would set the timer `charge` anew' undo
+    # If both times lie ahead, the child returns with its own.
+    show put ahead --data '{"starts":"2090-01-01T00:00:00Z","seats":[{"key":"ahead"}]}' --wait children
+    quiet seat/ahead show/ahead
+    isxctl entity seat patch ahead --set starts=2091-01-01T00:00:00Z
+    start=$(now)
+    isxctl entity seat delete ahead --yes
+    says '1 created again' undo
+    says '"starts":"2091-01-01' isxctl entity seat get ahead -o plain
+    says 2091-01-01 isxctl entity seat timers ahead -o json
+    says '"fees":0' isxctl entity seat get ahead -o plain
 
     # The parent's timer falls due while the family is deleted.
     printf '%s\n' 'accept = [{ call = "rename", from = "show", set = { name = "over" } }]' | cat - show.toml > timed.toml
@@ -472,6 +482,10 @@ actions_that_copy_times() {
     fails 10 'show/late +its overdue timer fires before its children' undo --dry-run
     says 'show/late +its overdue timer fires before its children' isxctl restore plan --from backups --service show --service seat
     fails 10 'show/late +its overdue timer fires before its children' undo
+    quiet seat/late show/late
+    show delete late --yes --wait children
+    fails 10 'show/late +its overdue timer fires before its children' restore
+    isxctl entity seat get late
 }
 
 # The command that an interrupted undo prints must cover the writes that were under way.

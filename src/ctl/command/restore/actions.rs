@@ -36,7 +36,7 @@ pub(crate) enum Attachment {
     /// An action had changed it, and this write has restored it again.
     Rewritten(Written),
     /// Why it may lack the document that was written.
-    Unfinished(String),
+    Unsettled(String),
 }
 
 /// The services of the children that receive an action when the entity's document changes.
@@ -95,7 +95,7 @@ impl Actions<'_> {
 
     /// A restored child is new to its parent, whose actions on `attach` then overwrite it. This writes it once more.
     ///
-    /// That write needs no timers, because [`Self::repeated_timer`] has ruled out actions that change their fields.
+    /// That write needs no timers, because [`Self::repeated_timer`] has ruled out actions that change a time that is due.
     pub(crate) async fn finish_attaching(
         &self,
         service: &str,
@@ -109,7 +109,7 @@ impl Actions<'_> {
                 continue;
             }
             let (deadline, parent) = (Instant::now() + self.client.timeout(), name_of(&sent.to));
-            let late = || Attachment::Unfinished(format!("an action of {parent} has not arrived, and may change it"));
+            let late = || Attachment::Unsettled(format!("an action of {parent} has not arrived, and may change it"));
             while self.client.delivery(&child, sent).await? == Delivery::Pending {
                 if !self.pause(deadline).await {
                     return Ok(late());
@@ -126,7 +126,7 @@ impl Actions<'_> {
         }
     }
 
-    fn acts_on_attach(&self, parent: &str, child: &str) -> bool {
+    pub(super) fn acts_on_attach(&self, parent: &str, child: &str) -> bool {
         self.schemas.get(parent).is_some_and(|schema| {
             let on_attach = (schema.actions.iter()).filter(|action| action.on.contains(&ChangeKind::Attach));
             on_attach
@@ -156,24 +156,24 @@ impl Actions<'_> {
         let Some(parent) = by_parents.first() else {
             return Ok(Attachment::Intact);
         };
-        let unfinished = |what: &str| Ok(Attachment::Unfinished(format!("an action of {parent} has {what}")));
+        let unsettled = |what: &str| Ok(Attachment::Unsettled(format!("an action of {parent} has {what}")));
         let parents_of = |json: &[u8]| Some(self.schemas.get(service)?.parents_of(&Document::parse(json).ok()?));
         // A write that attached it again would only trigger the same action.
         let Some(live) = live.filter(|live| parents_of(&live.document) == parents_of(&saved.document)) else {
-            return unfinished("deleted or detached it");
+            return unsettled("deleted or detached it");
         };
         if live.version != version + by_parents.len() as u64 || later.len() != by_parents.len() {
-            return unfinished("changed it, and so has another write");
+            return unsettled("changed it, and so has another write");
         }
         let mut write = Write::new(service, &saved.key, change(saved, false, Commit::new()));
         write.condition = Condition::IfVersion(live.version);
         match self.client.write(write).await {
             Ok(written) => Ok(Attachment::Rewritten(written)),
             Err(ClientError::Refused(error)) if error.code == Code::VersionConflict => {
-                unfinished("changed it, and so has another write")
+                unsettled("changed it, and so has another write")
             }
             Err(ClientError::Refused(error)) if error.code.proof() == Proof::Never => {
-                unfinished(&format!("changed it: {}", error.text))
+                unsettled(&format!("changed it: {}", error.text))
             }
             Err(error) => Err(error.into()),
         }

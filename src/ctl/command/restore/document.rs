@@ -70,7 +70,7 @@ pub(super) struct Outcome {
     pub(super) messages: usize,
     pub(super) timers: TimerCounts,
     /// The detail of [`Verdict::Unsettled`].
-    pub(super) unfinished: Option<String>,
+    pub(super) unsettled: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -100,7 +100,7 @@ impl Restorer<'_> {
     pub(super) async fn restore(&self, saved: &Saved, parents: &Parents) -> Result<Outcome, CtlError> {
         let mut outcome = self.write(saved, parents).await?;
         if self.acts_on_children && outcome.timers.overdue > 0 {
-            outcome.unfinished.get_or_insert(EARLY_TIMER.to_owned());
+            outcome.unsettled.get_or_insert(EARLY_TIMER.to_owned());
         }
         // Its children are compared only when its actions have reached them. Even an unchanged entity can pass on its parent's action.
         if self.acts_on_children
@@ -108,7 +108,7 @@ impl Restorer<'_> {
             && let Some(why) = self.actions.outstanding(self.service, &saved.key).await?
         {
             let why = format!("{why}, which may change its children; repeat the command later");
-            outcome.unfinished.get_or_insert(why);
+            outcome.unsettled.get_or_insert(why);
         }
         Ok(outcome)
     }
@@ -120,7 +120,7 @@ impl Restorer<'_> {
                 detail: detail.to_owned(),
                 messages: 0,
                 timers: TimerCounts::default(),
-                unfinished: None,
+                unsettled: None,
             })
         };
         let (service, key) = (self.service.to_owned(), saved.key.clone());
@@ -199,17 +199,17 @@ impl Restorer<'_> {
                     true => Attachment::Intact,
                     false => self.actions.finish_attaching(self.service, saved, &written).await?,
                 };
-                let (more, unfinished) = match attachment {
+                let (more, unsettled) = match attachment {
                     Attachment::Intact => (0, None),
                     Attachment::Rewritten(again) => (again.sent.len(), None),
-                    Attachment::Unfinished(why) => (0, Some(why)),
+                    Attachment::Unsettled(why) => (0, Some(why)),
                 };
                 Ok(Outcome {
                     verdict,
                     detail,
                     messages: written.sent.len() + more,
                     timers,
-                    unfinished,
+                    unsettled,
                 })
             }
             Ok(_) => Err(unexpected()),

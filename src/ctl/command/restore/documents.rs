@@ -377,10 +377,10 @@ impl Report {
                 detail,
                 messages,
                 timers,
-                unfinished,
+                unsettled,
             } = outcome?;
             let entity = format!("{}/{}", restorer.service, saved.key);
-            if let Some(why) = unfinished {
+            if let Some(why) = unsettled {
                 self.add(Verdict::Unsettled, entity.clone(), why);
             }
             self.add(verdict, entity, detail);

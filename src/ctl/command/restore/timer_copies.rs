@@ -9,9 +9,12 @@ use isx_protocol::units::parse_instant;
 
 use super::actions::Actions;
 use crate::error::CtlError;
+use crate::render::text::now_ms;
 
 /// Actions cannot form a longer chain of messages.
 const DEPTH_MAX: usize = 16;
+/// A timer that is due within this time could fire before a child's second write has corrected it.
+const DUE_SOON_MS: u64 = 3_600_000;
 
 /// A field that an action copies.
 #[derive(Debug, PartialEq)]
@@ -71,13 +74,8 @@ impl Actions<'_> {
         for relation in &schema.parents {
             let key = target.text(&relation.field);
             let key = key.filter(|key| current.and_then(|current| current.text(&relation.field)).as_ref() != Some(key));
-            let has_actions = |parent: &&Schema| {
-                parent
-                    .actions
-                    .iter()
-                    .any(|action| action.on.contains(&ChangeKind::Attach))
-            };
-            let Some((key, parent_schema)) = key.zip(self.schemas.get(&relation.service).filter(has_actions)) else {
+            let key = key.filter(|_| self.acts_on_attach(&relation.service, &schema.service));
+            let Some((key, parent_schema)) = key.zip(self.schemas.get(&relation.service)) else {
                 continue;
             };
             let parent = self.client.get(&relation.service, &key).await?;
@@ -85,7 +83,12 @@ impl Actions<'_> {
                 continue;
             };
             for (action, copy, timer) in self.copies_to_timers(parent_schema, ChangeKind::Attach, None, &parent) {
-                if copy.service == schema.service && instant(&parent, copy.source) != instant(target, copy.field) {
+                let times = [instant(&parent, copy.source), instant(target, copy.field)];
+                let is_due = times
+                    .into_iter()
+                    .flatten()
+                    .any(|due_ms| due_ms < now_ms() + DUE_SOON_MS);
+                if copy.service == schema.service && times[0] != times[1] && is_due {
                     return Ok(Some(format!(
                         "the action `{}` of {}/{key} would set the timer `{timer}` anew; remove the action meanwhile",
                         action.name, relation.service

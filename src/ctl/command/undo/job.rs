@@ -420,7 +420,7 @@ impl<'a> Job<'a> {
         match attachment {
             Attachment::Intact => {}
             Attachment::Rewritten(written) => self.note_write(finding, &written),
-            Attachment::Unfinished(why) => finding.unsettled = Some(why),
+            Attachment::Unsettled(why) => finding.unsettled = Some(why),
         }
         Ok(())
     }
