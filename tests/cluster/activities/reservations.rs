@@ -167,9 +167,7 @@ async fn watch_ledger(client: Client, stop: Arc<AtomicBool>) -> u64 {
 
 /// A thousand reservations of one budget by a hundred profiles, decided by chance, while nodes die and shards are cut, moved and merged:
 /// each has one end, both sides agree on it, and at no time is more given than there is.
-#[test]
-#[ignore = "slow"]
-fn a_thousand_reservations_of_one_budget_add_up() {
+fn reserve_under_faults() {
     test(async {
         let mut cluster = Cluster::start();
         cluster.home.sh("settle");
@@ -235,4 +233,12 @@ fn a_thousand_reservations_of_one_budget_add_up() {
         assert!(confirmed <= BUDGET && looks > 0);
         quiet(&client, "m-1", &profiles).await;
     });
+}
+
+mod sweep {
+    #[test]
+    #[ignore = "sweep"]
+    fn a_thousand_reservations_of_one_budget_add_up() {
+        super::reserve_under_faults();
+    }
 }

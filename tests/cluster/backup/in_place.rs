@@ -105,9 +105,3 @@ pub fn wipe_two_of_five(lag: usize) {
     );
     assert!(lag == 0 || !lost.is_empty());
 }
-
-#[test]
-#[ignore = "slow"]
-fn the_other_shards_serve_and_every_lost_write_is_within_the_plan() {
-    wipe_two_of_five(60);
-}

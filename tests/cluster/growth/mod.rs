@@ -7,20 +7,20 @@ fn run(home: &Sandbox, function: &str) -> String {
     ))
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_prefix_is_deleted_and_a_service_is_dropped_with_its_data() {
-    let home = Sandbox::with_nodes(1, "");
-    run(&home, "delete_prefix");
-    run(&home, "drop_with_data 5000");
-    run(&home, "drop_with_undeclared_index");
-}
-
 mod sweep {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
     use crate::support::{Cluster, until};
+
+    #[test]
+    #[ignore = "sweep"]
+    fn a_prefix_is_deleted_and_a_service_is_dropped_with_its_data() {
+        let home = Sandbox::with_nodes(1, "");
+        run(&home, "delete_prefix");
+        run(&home, "drop_with_data 5000");
+        run(&home, "drop_with_undeclared_index");
+    }
 
     #[test]
     #[ignore = "sweep"]

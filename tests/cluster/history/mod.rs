@@ -31,15 +31,6 @@ fn versions_are_read_reverted_undone_and_erased() {
 
 #[test]
 #[ignore = "slow"]
-fn a_parents_actions_spoil_no_restored_child() {
-    let home = Sandbox::with_nodes(1, "");
-    for step in ["actions_on_attach", "actions_that_copy_times"] {
-        run(&home, step);
-    }
-}
-
-#[test]
-#[ignore = "slow"]
 fn a_small_import_is_undone_while_others_write() {
     run(&Sandbox::with_nodes(1, ""), "undo_an_import 100");
 }
@@ -149,6 +140,15 @@ mod sweep {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
+
+    #[test]
+    #[ignore = "sweep"]
+    fn a_parents_actions_spoil_no_restored_child() {
+        let home = Sandbox::with_nodes(1, "");
+        for step in ["actions_on_attach", "actions_that_copy_times"] {
+            run(&home, step);
+        }
+    }
 
     #[test]
     #[ignore = "sweep"]

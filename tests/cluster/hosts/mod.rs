@@ -58,7 +58,6 @@ macro_rules! scenarios {
 mod slow {
     scenarios! { "slow":
         remedies_for_operators_faults = "remedies" "frozen_shard message_to_frozen_shard parked_pair paused_operation corrected_replicas forgotten_drain impossible_rule";
-        remedies_for_addresses = "remedies" "wrong_address_of_member all_addresses_changed wrong_address_at_join";
         remedies_for_lost_disks = "remedies" "old_disk_image two_wiped_disks";
         rotation_fails_no_request = "certificates" "rotation_under_load";
         gateway_uses_own_certificate = "certificates" "own_gateway_certificate advertised_host";
@@ -72,6 +71,7 @@ mod slow {
 mod sweep {
     scenarios! { "sweep":
         remedies_for_machines_faults = "remedies" "full_disk slow_disk wrong_clock cut_link stopped_process damaged_copy no_signer";
+        remedies_for_addresses = "remedies" "wrong_address_of_member all_addresses_changed wrong_address_at_join";
         a_dead_node_leaves_beside_a_merge = "remedies" "merge_beside_a_dead_node";
         predictions_agree_with_runs = "predictions" "refusals drop_with_open_messages removal_of_signer";
         a_rate_holds_over_all_nodes = "quotas" "rate scoped_user scoped_messages";

@@ -105,17 +105,30 @@ fn with_certificate(site: &Site, name: &str, node: usize) -> Web {
 
 #[test]
 #[ignore = "slow"]
-fn no_route_is_wrongly_allowed_or_refused() {
+fn every_route_checks_a_viewers_role_and_a_writers_scope() {
+    check_routes([("viewer", ""), ("writer", "profile/eu-")]);
+}
+
+mod sweep {
+    #[test]
+    #[ignore = "sweep"]
+    fn no_route_is_wrongly_allowed_or_refused() {
+        let users = ["viewer", "writer"]
+            .into_iter()
+            .flat_map(|role| ["", "profile", "profile/eu-", "campaign"].map(|scope| (role, scope)));
+        super::check_routes(users.chain([("admin", "")]));
+    }
+}
+
+/// Calls every route as a user of each role and scope.
+fn check_routes(users: impl IntoIterator<Item = (&'static str, &'static str)>) {
     test(async {
         let site = Site::start("");
         site.sh(&format!(
             r#"for key in eu-1 us-1; do isxctl profile put $key --data '{{"region":"{SECRET}"}}'; done"#
         ));
         let (routes, mut wrong, mut count) = (routes(&site).await, BTreeSet::new(), 0);
-        let users = ["viewer", "writer"]
-            .into_iter()
-            .flat_map(|role| ["", "profile", "profile/eu-", "campaign"].map(|scope| (role, scope)));
-        for (number, (role, scope)) in users.chain([("admin", "")]).enumerate() {
+        for (number, (role, scope)) in users.into_iter().enumerate() {
             let name = format!("user{number}");
             let token = create_user(
                 &site,

@@ -19,57 +19,6 @@ fn first(document: &Value) -> &Value {
 
 #[test]
 #[ignore = "slow"]
-fn a_hot_key_a_hot_shard_and_a_slow_disk_are_named() {
-    let place = up("puts 3000 'z-&'; puts 200 'c-&'");
-    place.until("isxctl top shards", "s-2", |top| first(top)["shard"] == "s-2");
-    place.until("isxctl shard hot", "s-2", |hot| {
-        first(hot)["shard"] == "s-2" && first(hot)["verdict"] == "hot shard"
-    });
-    let heat = place.until("isxctl heat --svg heat.svg", "four shards", |heat| {
-        items(heat).len() == 4
-    });
-    let peaks: Vec<f64> = items(&heat)
-        .iter()
-        .filter_map(|row| row["peakPerSecond"].as_f64())
-        .collect();
-    assert!(
-        peaks[1] > 3.0 * peaks[0] && peaks[0] > 0.0 && peaks[2] + peaks[3] == 0.0,
-        "{heat:#}"
-    );
-    assert!(place.sh("cat heat.svg").contains("campaign [m .. -)"));
-
-    place.sh("puts 1500 c-hot; for n in $(seq 20); do isxctl profile list; done");
-    assert!(
-        !place.sh("isxctl top entities --limit 500").contains("profile/"),
-        "a listing is no entity"
-    );
-    place.until("isxctl top entities", "c-hot", |top| {
-        first(top)["entity"] == "campaign/c-hot"
-    });
-    let is_hot_key = |row: &Value| row["verdict"] == "hot key" && row["topEntity"] == "campaign/c-hot";
-    // The verdict rests on recent requests, so the key must stay busy while the test waits.
-    let command = "puts 200 c-hot > /dev/null; isxctl shard hot";
-    place.until(command, "c-hot", |hot| items(hot).iter().any(is_hot_key));
-
-    // Slow, but not so slow that the node gives its leaderships away.
-    let began = std::time::Instant::now();
-    place.sh(
-        "isxctl shard lead s-1 --on n2 --pin 1h --timeout 60s; isxctl dev chaos slow-disk n2 --delay 100ms; puts 60 c-slow",
-    );
-    let is_disk = |slow: &Value| slow["mostTime"]["of"] == "n2" && slow["mostTime"]["part"] == "disk";
-    // The real disk of a busy machine may have been slower under the load before.
-    let command = format!("isxctl slow --min 95ms --since {}s", began.elapsed().as_secs() + 2);
-    let slow = place.until(&command, "the disk of n2", is_disk);
-    assert!(
-        items(&slow)
-            .iter()
-            .any(|row| row["key"] == "c-slow" && row["diskUs"].as_u64() >= Some(95_000)),
-        "{slow:#}"
-    );
-}
-
-#[test]
-#[ignore = "slow"]
 fn the_doctor_finds_a_clock_a_cut_and_an_open_key() {
     let place = up("isxctl dev time n2 --ahead 1m; isxctl dev chaos cut n3 --from n1; chmod 644 dev/n1/node.key");
     let wanted = [
@@ -182,4 +131,59 @@ fn a_batch_that_stops_is_resumed_without_a_gap() {
         place.sh("isxctl campaign list -o plain --columns KEY,VERSION"),
         "a\t2\nb\t2\n"
     );
+}
+
+mod sweep {
+    use super::*;
+
+    #[test]
+    #[ignore = "sweep"]
+    fn a_hot_key_a_hot_shard_and_a_slow_disk_are_named() {
+        let place = up("puts 3000 'z-&'; puts 200 'c-&'");
+        place.until("isxctl top shards", "s-2", |top| first(top)["shard"] == "s-2");
+        place.until("isxctl shard hot", "s-2", |hot| {
+            first(hot)["shard"] == "s-2" && first(hot)["verdict"] == "hot shard"
+        });
+        let heat = place.until("isxctl heat --svg heat.svg", "four shards", |heat| {
+            items(heat).len() == 4
+        });
+        let peaks: Vec<f64> = items(&heat)
+            .iter()
+            .filter_map(|row| row["peakPerSecond"].as_f64())
+            .collect();
+        assert!(
+            peaks[1] > 3.0 * peaks[0] && peaks[0] > 0.0 && peaks[2] + peaks[3] == 0.0,
+            "{heat:#}"
+        );
+        assert!(place.sh("cat heat.svg").contains("campaign [m .. -)"));
+
+        place.sh("puts 1500 c-hot; for n in $(seq 20); do isxctl profile list; done");
+        assert!(
+            !place.sh("isxctl top entities --limit 500").contains("profile/"),
+            "a listing is no entity"
+        );
+        place.until("isxctl top entities", "c-hot", |top| {
+            first(top)["entity"] == "campaign/c-hot"
+        });
+        let is_hot_key = |row: &Value| row["verdict"] == "hot key" && row["topEntity"] == "campaign/c-hot";
+        // The verdict rests on recent requests, so the key must stay busy while the test waits.
+        let command = "puts 200 c-hot > /dev/null; isxctl shard hot";
+        place.until(command, "c-hot", |hot| items(hot).iter().any(is_hot_key));
+
+        // Slow, but not so slow that the node gives its leaderships away.
+        let began = std::time::Instant::now();
+        place.sh(
+        "isxctl shard lead s-1 --on n2 --pin 1h --timeout 60s; isxctl dev chaos slow-disk n2 --delay 100ms; puts 60 c-slow",
+    );
+        let is_disk = |slow: &Value| slow["mostTime"]["of"] == "n2" && slow["mostTime"]["part"] == "disk";
+        // The real disk of a busy machine may have been slower under the load before.
+        let command = format!("isxctl slow --min 95ms --since {}s", began.elapsed().as_secs() + 2);
+        let slow = place.until(&command, "the disk of n2", is_disk);
+        assert!(
+            items(&slow)
+                .iter()
+                .any(|row| row["key"] == "c-slow" && row["diskUs"].as_u64() >= Some(95_000)),
+            "{slow:#}"
+        );
+    }
 }

@@ -5,7 +5,7 @@ use crate::support::Sandbox;
 #[test]
 #[ignore = "sweep"]
 fn two_of_five_disks_are_wiped_under_load() {
-    for lag in [0, 500] {
+    for lag in [0, 60, 500] {
         in_place::wipe_two_of_five(lag);
     }
 }
