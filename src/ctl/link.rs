@@ -6,7 +6,7 @@ pub(crate) mod inspect;
 #[cfg(test)]
 pub(crate) mod sample;
 mod settings;
-mod statuses;
+pub(crate) mod statuses;
 pub(crate) mod traffic;
 
 use std::collections::BTreeMap;

@@ -467,6 +467,12 @@ actions_that_copy_times() {
     says '"starts":"2091-01-01' isxctl entity seat get ahead -o plain
     says 2091-01-01 isxctl entity seat timers ahead -o json
     says '"fees":0' isxctl entity seat get ahead -o plain
+    # A child without a time returns without a timer.
+    isxctl entity seat put ahead --data '{"show":"ahead"}'
+    start=$(now)
+    isxctl entity seat delete ahead --yes
+    says '1 created again' undo
+    [ -z "$(isxctl entity seat timers ahead -o name)" ]
 
     # The parent's timer falls due while the family is deleted.
     printf '%s\n' 'accept = [{ call = "rename", from = "show", set = { name = "over" } }]' | cat - show.toml > timed.toml
@@ -486,6 +492,21 @@ actions_that_copy_times() {
     show delete late --yes --wait children
     fails 10 'show/late +its overdue timer fires before its children' restore
     isxctl entity seat get late
+
+    # These times are ahead of isxctl's clock, but not of the cluster's.
+    show put skipped --data '{"starts":"'$(date -ud '5 hours' +%FT%TZ)'","seats":[{"key":"skipped"}]}' --wait children
+    quiet seat/skipped show/skipped
+    isxctl entity seat patch skipped --set starts=$(date -ud '6 hours' +%FT%TZ)
+    start=$(now)
+    isxctl dev time --ahead 7h
+    await 'isxctl entity seat get skipped -o plain | grep \"fees\":1'
+    quiet seat/skipped
+    isxctl backup create --to backups
+    isxctl entity seat delete skipped --yes
+    local anew='the action `move` of show/skipped would set the timer `charge` anew'
+    fails 10 "$anew" undo
+    fails 10 "$anew" restore
+    fails 5 "$anew" isxctl entity seat revert skipped --at "$start" --force --yes
 }
 
 # The command that an interrupted undo prints must cover the writes that were under way.

@@ -12,6 +12,7 @@ use isx_protocol::key::Position;
 use isx_protocol::outcome::ALL_CHILDREN;
 use isx_protocol::request::{Condition, Request, Response, Write, Written};
 use isx_protocol::schema::{ChangeKind, Document, Schema};
+use tokio::sync::OnceCell;
 
 use super::document::{Saved, change};
 use crate::error::CtlError;
@@ -28,6 +29,8 @@ pub(crate) struct Actions<'a> {
     pub(crate) schemas: &'a BTreeMap<String, Schema>,
     /// False once some messages have not arrived in time. The others are then not waited for.
     pub(crate) is_patient: &'a Cell<bool>,
+    /// How far the cluster's clock is ahead of this machine's. It is measured when first needed.
+    pub(crate) clock_ahead_ms: &'a OnceCell<Option<u64>>,
 }
 
 /// What became of a written child.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use isx_protocol::key::{KeyOrder, Position, check_service, even_hashes};
 use isx_protocol::schema::{ParentRelation, Schema, index};
@@ -258,6 +259,7 @@ impl Job<'_> {
             client: &self.link.client,
             schemas: &schemas,
             is_patient: &Cell::new(true),
+            clock_ahead_ms: &OnceCell::new(),
         };
         for shard in shards {
             let service = self.selection.target.as_deref().unwrap_or(shard.range.service());

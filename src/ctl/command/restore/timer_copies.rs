@@ -9,6 +9,7 @@ use isx_protocol::units::parse_instant;
 
 use super::actions::Actions;
 use crate::error::CtlError;
+use crate::link::statuses::clock_ahead_ms;
 use crate::render::text::now_ms;
 
 /// Actions cannot form a longer chain of messages.
@@ -84,11 +85,11 @@ impl Actions<'_> {
             };
             for (action, copy, timer) in self.copies_to_timers(parent_schema, ChangeKind::Attach, None, &parent) {
                 let times = [instant(&parent, copy.source), instant(target, copy.field)];
-                let is_due = times
-                    .into_iter()
-                    .flatten()
-                    .any(|due_ms| due_ms < now_ms() + DUE_SOON_MS);
-                if copy.service == schema.service && times[0] != times[1] && is_due {
+                if copy.service == schema.service
+                    && times[0] != times[1]
+                    && let Some(earliest_ms) = times.into_iter().flatten().min()
+                    && self.is_due_soon(earliest_ms).await
+                {
                     return Ok(Some(format!(
                         "the action `{}` of {}/{key} would set the timer `{timer}` anew; remove the action meanwhile",
                         action.name, relation.service
@@ -97,6 +98,12 @@ impl Actions<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Timers follow the cluster's clock, which can be far ahead in a test. If no node tells its time, every timer may be due.
+    async fn is_due_soon(&self, due_ms: u64) -> bool {
+        let ahead_ms = self.clock_ahead_ms.get_or_init(|| clock_ahead_ms(self.client)).await;
+        ahead_ms.is_none_or(|ahead_ms| due_ms < now_ms() + ahead_ms + DUE_SOON_MS)
     }
 
     /// The actions that a change triggers, with each field that they copy towards a timer, and that timer's name.

@@ -22,6 +22,7 @@ impl Job<'_> {
             client: self.client,
             schemas: &self.schemas,
             is_patient: &self.is_patient,
+            clock_ahead_ms: &self.clock_ahead_ms,
         }
     }
 

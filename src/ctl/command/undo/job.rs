@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use tokio::sync::OnceCell;
 
 use isx_client::{Client, ClientError, TimelineQuery};
 use isx_protocol::codec;
@@ -53,6 +54,7 @@ pub(super) struct Job<'a> {
     pub(super) is_patient: Cell<bool>,
     /// The same for the actions on `attach`. A signal does not end those waits, because a later run could not repair the children.
     awaits_attachments: Cell<bool>,
+    pub(super) clock_ahead_ms: OnceCell<Option<u64>>,
     /// Whether some parent of this pass has sent messages.
     has_sent: Cell<bool>,
     /// After a signal or an error, the pass finishes the entities that it has begun, so that the report has all its writes.
@@ -88,6 +90,7 @@ impl<'a> Job<'a> {
             revert,
             is_patient: Cell::new(true),
             awaits_attachments: Cell::new(true),
+            clock_ahead_ms: OnceCell::new(),
             has_sent: Cell::default(),
             is_stopping: Cell::default(),
             report: RefCell::default(),
