@@ -1,7 +1,8 @@
 //! Starts operations through the client library and waits for their results.
-use isx::client::Client;
+use isx::client::{Client, ClientError};
 use isx::protocol::id::{NodeId, RequestId, ShardId};
 use isx::protocol::op::{Goal, OpState};
+use isx::protocol::operator::Question;
 use isx::protocol::request::{NodeStatus, ReplicaStatus, Request, Response};
 use std::collections::BTreeMap;
 
@@ -44,8 +45,24 @@ pub async fn caught_up(client: &Client, node: NodeId) {
     }
 }
 
-/// Starts an operation and waits until it is done.
+/// Waits until an operation's plan has no blocker. After one slow sync on a busy machine, a node may not lead for a while.
+async fn unblocked(client: &Client, goal: &Goal) {
+    let wait = Wait::start();
+    let plan = Request::Question(Question::Plan {
+        goal: goal.clone(),
+        pace: None,
+        at: None,
+    });
+    while let Err(ClientError::Refused(error)) = client.request(plan.clone()).await
+        && !error.blockers.is_empty()
+    {
+        wait.pause(format!("{goal} is blocked: {:?}", error.blockers)).await;
+    }
+}
+
+/// Starts an operation once nothing blocks it, and waits until it is done.
 pub async fn operate(client: &Client, goal: Goal) {
+    unblocked(client, &goal).await;
     let request = Request::StartOp {
         protect_p99_us: None,
         goal: goal.clone(),

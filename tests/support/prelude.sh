@@ -14,6 +14,8 @@ delivered() { [ "$(isxctl activity list --state pending -o name 2> /dev/null || 
 park() { await "isxctl entity ${1%/*} send ${1#*/} --to $2 --action merge --data {} --wait children && isxctl activity park $1 $2 --because test"; }
 # Stops the rebalancer, so that only the test moves leaders and replicas.
 settle() { isxctl rebalance auto off --yes --timeout 60s > /dev/null && await 'idle && serving'; }
+# `drainable NODE [FLAGS]` waits until a drain has no blocker. After one slow sync on a busy machine, a node may not lead for a while.
+drainable() { await "isxctl node drain $* --dry-run &> /dev/null"; }
 leader() { isxctl shard list -o plain --columns LEADER --filter SHARD=$1; }
 newest_op() { isxctl op list --all -o name --filter KIND=$1 | tail -1; }
 # `puts COUNT KEY` writes campaigns. & in the key stands for the number of the write.

@@ -158,7 +158,7 @@ far_failover() {
     await 'finding NODE_DOWN'
     isxctl dev start n11
     isxctl dev add
-    isxctl node drain n10 --for leave --yes --timeout 120s
+    drainable n10 --for leave; isxctl node drain n10 --for leave --yes --timeout 120s
     await serving
     for key in $(first_keys); do via n13 GET "$key" | grep again; done
 }

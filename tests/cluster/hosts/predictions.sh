@@ -7,6 +7,7 @@ refusals() {
     agree 5 node leave n3 --confirm n3
     agree 5 rule set wide --service campaign --copies 5
     agree 17 user create root --role admin --scope campaign
+    drainable n1
     agree 0 node drain n1
     agree 0 node undrain n1
 }

@@ -60,7 +60,7 @@ merge_beside_a_dead_node() {
 }
 
 forgotten_drain() {
-    isxctl node drain n2 --yes
+    drainable n2; isxctl node drain n2 --yes
     diagnosed n2 DRAINED '^isxctl'
     follow; resolved
 }

@@ -146,7 +146,7 @@ kill_and_start() {
 
 drain_to_new_node() {
     isxctl dev add --zone b; set_lanes 4
-    isxctl node drain n2 --yes --timeout 120s
+    drainable n2; isxctl node drain n2 --yes --timeout 120s
     [ "$(isxctl node list -o plain --columns LEADERS --filter NODE=n2)" = 0 ]
     isxctl node leave n2 --confirm n2 --timeout 200s
     await '[ "$(isxctl node list -o name | xargs)" = "n1 n3 n4" ]'

@@ -57,6 +57,7 @@ fn a_drain_goes_on_without_whoever_asked_for_it() {
         let load = Load::start(&client, true);
         load.progress("first writes", 200).await;
         cluster.join(&client, "n4").await;
+        cluster.home.sh("drainable n3 --for leave");
 
         // Ctrl-C detaches, and says so.
         let mut first = Ctl::drain(&cluster.home);

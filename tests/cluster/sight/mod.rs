@@ -172,9 +172,8 @@ mod sweep {
 
         // Slow, but not so slow that the node gives its leaderships away.
         let began = std::time::Instant::now();
-        place.sh(
-        "isxctl shard lead s-1 --on n2 --pin 1h --timeout 60s; isxctl dev chaos slow-disk n2 --delay 100ms; puts 60 c-slow",
-    );
+        place.sh("isxctl shard lead s-1 --on n2 --pin 1h --timeout 60s
+            isxctl dev chaos slow-disk n2 --delay 100ms; puts 60 c-slow");
         let is_disk = |slow: &Value| slow["mostTime"]["of"] == "n2" && slow["mostTime"]["part"] == "disk";
         // The real disk of a busy machine may have been slower under the load before.
         let command = format!("isxctl slow --min 95ms --since {}s", began.elapsed().as_secs() + 2);

@@ -78,7 +78,10 @@ class App:
             self.isxctl(f"shard lead {shard['shard']} --on {target} --yes")
 
     def drain(self):
-        self.isxctl(f"node drain {self.shards()[0]['leader']} --yes")
+        drain = f"node drain {self.shards()[0]['leader']}"
+        # After one slow sync on a busy machine, a node may not lead for a while.
+        until(lambda: self.local.sh(f"isxctl {drain} --dry-run > /dev/null && echo ready || true"))
+        self.isxctl(f"{drain} --yes")
 
     def kill_node(self):
         until(lambda: all(shard["leader"] for shard in self.shards()))

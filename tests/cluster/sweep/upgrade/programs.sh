@@ -62,7 +62,7 @@ await idle; exits 3 isxctl rebalance pause; exits 3 isxctl rebalance resume; exi
 # Nodes.
 isxctl node list; isxctl node show n1; isxctl node label n1 rack=a; isxctl node restart-order; isxctl node ok-to-stop n1
 isxctl node maintenance on n3 --for 1m; isxctl node maintenance off n3
-isxctl node drain n3 --yes; isxctl node undrain n3; isxctl node stay n3
+drainable n3; isxctl node drain n3 --yes; isxctl node undrain n3; isxctl node stay n3
 isxctl token create | has isx-join:
 isxctl dev add --zone c; await 'is n4 active && serving && idle'
 isxctl node add --name n8 $APPROVE > line; join n8 & await 'pending n8'; isxctl node reject n8 --yes; exits 78 wait $!

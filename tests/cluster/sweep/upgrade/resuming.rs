@@ -26,7 +26,7 @@ fn a_run_stops_at_a_failure_and_resumes() {
     hosts.expect("mixed", &["new drained", "old", "old"]);
     hosts.sh(&format!("isxctl shard thaw s-1; {RUN} false --node n1"));
 
-    hosts.sh("await 'isxctl node ok-to-stop n2'; isxctl node drain n2 --yes");
+    hosts.sh("await 'isxctl node ok-to-stop n2'; drainable n2; isxctl node drain n2 --yes");
     hosts.fails(&upgrade, 5, "isxctl node undrain n2");
     hosts.sh(&format!("{upgrade} --node n2"));
     hosts.expect("mixed", &["new", "new drained", "old"]);

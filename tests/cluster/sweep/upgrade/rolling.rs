@@ -156,7 +156,7 @@ fn fill_lanes(hosts: &Hosts) {
             .home
             .configure(&format!("c/{node}"), "[runtime]\nlanes = 3");
         hosts.sh(&format!(
-            "isxctl node drain {node} --yes --timeout 60s; NODE_NAME={node} sh restart.sh new
+            "drainable {node}; isxctl node drain {node} --yes --timeout 60s; NODE_NAME={node} sh restart.sh new
              await 'serving && [ $(isxctl node show {node} | grep -c \"^lane .* active\") = 3 ]'; isxctl node undrain {node} --yes"
         ));
     }
