@@ -17,7 +17,8 @@ impl Release {
     pub fn all() -> Vec<Self> {
         let folders = fs::read_dir(repository("tests/compat/releases")).expect("the releases");
         let mut all: Vec<Self> = folders.map(|entry| Self(entry.expect("a folder").path())).collect();
-        all.retain(|release| release.0 != Self::first().0);
+        // The checks of signatures and private types need files that 25c77517 does not have.
+        all.retain(|release| release.0 != Self::first().0 && release.name() != "25c77517");
         assert!(!all.is_empty(), "no release is recorded");
         all
     }

@@ -10,3 +10,12 @@ fn the_pinned_continuous_backup_restores_to_each_of_its_times() {
         r#"new_cluster a 1; . "$REPO/tests/compat/backups/format-2.sh"; check"#,
     );
 }
+
+#[test]
+fn the_continuous_backup_of_25c77517_restores_whole() {
+    on(
+        &Sandbox::empty(),
+        "a",
+        r#"new_cluster a 1; . "$REPO/tests/compat/backups/25c77517.sh"; check continuous signal child step cancel timer"#,
+    );
+}

@@ -62,6 +62,15 @@ fn the_pinned_backup_with_inboxes_and_timers_restores_whole() {
 }
 
 #[test]
+fn the_full_backup_of_25c77517_restores_whole() {
+    on(
+        &Sandbox::empty(),
+        "a",
+        r#"new_cluster a 1; . "$REPO/tests/compat/backups/25c77517.sh"; check full signal child step"#,
+    );
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_bank_under_load_is_restored_on_another_number_of_nodes() {
     bank::back_up_and_restore(1, &[1]);

@@ -7,6 +7,10 @@
 #   '@ticks true 1000'       all timers of the wall clock, with whether they fire, and their next time or `none`
 #   '@keys plain'            the keys of a service's rows
 #   '@rebuild plain.by-a'    the number of that rebuild
+#   '@history 2'             the epoch of s-2 and the revision of its history
+#   '@past plain/a'          the keys of an entity's retained history
+#   '@cursor trip/a'         the end of a run's journal
+#   '@token trip/a 1'        the token of a run's call with that id
 #   '@row 00ff'              the value of the row with this key
 #   '@hex 00ff', '@file PATH', '@null'
 #   {letter=...}             the bytes of a message
@@ -14,11 +18,12 @@
 #
 # The id of a handler's result is the place of its message in the inbox, from 0.
 set -eu +B
-id=0 is_open='' level=2
+id=0 is_open='' level=3
 
 # Applies a command to $shard, $after ms after the last entry. Commands between `open` and `close` share an entry.
+# The entry carries $stamp, if that is set.
 apply() { if [[ $is_open ]]; then printf '%s,' "$1"; else open; apply "$1"; close; fi; }
-open() { is_open=1; printf '{shard=%s,elapsed=%s,commands=[' "$shard" "${after:-10}"; }
+open() { is_open=1; printf '{shard=%s,elapsed=%s,%scommands=[' "$shard" "${after:-10}" "${stamp:+stamp=$stamp,}"; }
 close() { is_open=''; echo ']}'; }
 # each COUNT COMMAND...: one entry that repeats a command, with % replaced by a counter.
 each() { local n count=$1; shift; open; for n in $(seq "$count"); do "${@//%/$n}"; done; close; }
@@ -34,12 +39,13 @@ node() {
         "overlay={intent='stay',maintenance_until_ms=0,labels={}},key=$(digest "$1")},${2:-}}"
 }
 # Founds a cluster. Shards: plain 1 to 3, advertiser 4, campaign 5, profile 6, hashed 7 and 8, box 9, item 10,
-# order 11, wallet 12, team 13, member 14, till 15. Unless the directory is the subject, they start at $level.
+# order 11, wallet 12, team 13, member 14, till 15, trip 16, wallet.by-tags 17, desk 18.
+# Unless the directory is the subject, they start at $level.
 begin() {
     echo "{begin='$1',nodes=[$(node 1),$(node 2),$(node 3)],services=[['plain',['@plain/g','@plain/p']],['advertiser',[]]," \
         "['campaign',[]],['profile',[]],['hashed',['@half hashed']],['box',[]],['item',[]]," \
-        "['order',[]],['wallet',[]],['team',[]],['member',[]],['till',[]]]}"
-    if (($2 > 0 && level > 1)); then for shard in $(seq 15); do apply "{Level=$level}"; done; fi
+        "['order',[]],['wallet',[]],['team',[]],['member',[]],['till',[]],['trip',[]],['wallet.by-tags',[]],['desk',[]]]}"
+    if (($2 > 0 && level > 1)); then for shard in $(seq 18); do apply "{Level=$level}"; done; fi
     shard=$2
 }
 
@@ -55,6 +61,6 @@ letter() { echo "{letter={depth=${depth:-1},wall_ms=5,returns=${returns:-false},
 deliver() { parcel "$1" "$2" $((id += 256)) "{Letters={ticket=0,first=1,letters=[$(letter "$3")]}}"; }
 acknowledge() { apply "{Acknowledge=[{from='@$1',to='@$2',session=$3,what=$4}]}"; }
 
-for part in entities shards directory commits handlers lifecycle; do
+for part in entities shards directory commits handlers lifecycle workflows history sessions recovery; do
     source "$(dirname "$0")/log-$part.sh"
 done
