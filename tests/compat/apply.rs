@@ -2,16 +2,17 @@
 //! then the outcomes in short.
 use std::process::Command;
 
-use isx::daemon::core::effect::Effect;
-use isx::daemon::core::input::SessionId;
-use isx::daemon::core::node::{Node, NodeConfig, ServiceConfig};
-use isx::daemon::core::replica::{Replica, Waiter, Waiting};
-use isx::daemon::core::state::{LogBatch, LogSeq, Recovered, ReplicaMeta, ShardWrite};
-use isx::daemon::core::time::Time;
-use isx::protocol::codec;
-use isx::protocol::id::RequestId;
-use isx::protocol::request::Response;
-use isx::protocol::shard_map::NodeInfo;
+use isx_core::effect::Effect;
+use isx_core::input::SessionId;
+use isx_core::node::{Node, NodeConfig};
+use isx_core::replica::{Replica, Waiter, Waiting};
+use isx_protocol::codec;
+use isx_protocol::id::RequestId;
+use isx_protocol::request::Response;
+use isx_protocol::shard_map::NodeInfo;
+use isx_state::founding::ServiceConfig;
+use isx_state::stored::{LogBatch, LogSeq, Recovered, ReplicaMeta, ShardWrite};
+use isx_state::time::Time;
 
 use super::log::{self, Engine, Rows, payload, transcript};
 use super::release::{Release, output};
@@ -72,10 +73,7 @@ impl Engine for Node {
 #[test]
 fn released_logs_give_the_same_rows_and_outcomes() {
     for release in Release::all() {
-        let steps = log::steps(&release);
-        let lines = transcript::<Node>(&steps);
-        release.check("applied.txt", &lines);
-        apply_coverage::check(&release.lines("coverage.txt"), &steps, &lines);
+        release.check_by("applied.txt", &transcript::<Node>(&log::steps(&release)), log::hashes);
     }
 }
 
@@ -91,5 +89,4 @@ fn record() {
     let release = Release::to_record();
     release.create("log.gz", &output(Command::new("gzip").arg("-9nc").arg(log.path())));
     release.record("applied.txt", &lines);
-    release.record("coverage.txt", &required);
 }

@@ -1,19 +1,19 @@
-//! `coverage.txt`: the commands and refusals of a release, each of which its log must reach.
+//! The commands and refusals that the log of a new release must reach. Only the recorder uses it.
 //!
 //! Commands come from the types. Refusals are the string literals of the modules in `inputs/refusals.txt`.
 use std::collections::BTreeSet;
 
-use isx::daemon::core::command::{Command, Payload};
-use isx::daemon::core::entity::message::Letter;
-use isx::protocol::codec;
-use isx::protocol::error::without_claims;
-use isx::protocol::parcel::Content;
-use isx::protocol::walk::walk;
+use isx_protocol::codec;
+use isx_protocol::error::without_claims;
+use isx_protocol::parcel::Content;
+use isx_protocol::walk::walk;
+use isx_state::command::{Command, Payload};
+use isx_state::entity::messages::message::Letter;
 
+use super::declarations::modules;
 use super::describe::describe;
 use super::log::{Step, payload};
 use super::release::input;
-use super::source::{Item, all_items};
 
 pub fn required() -> Vec<String> {
     let samples = walk::<Payload>().samples;
@@ -22,22 +22,12 @@ pub fn required() -> Vec<String> {
         .flat_map(|sample| variants(&Payload::decode(&sample.bytes).expect("a sample")));
     let mut required: BTreeSet<String> = commands.collect();
     let rules = input("refusals.txt");
-    for item in all_items() {
-        let members = item.members();
-        for inner in if item.kind == "impl" {
-            &members[..]
-        } else {
-            std::slice::from_ref(item)
-        } {
-            for text in literals(inner) {
-                let place = format!("{}::{} {text}", item.module, inner.name);
-                if rules
-                    .iter()
-                    .rfind(|rule| place.starts_with(&rule[2..]))
-                    .is_some_and(|rule| rule.starts_with('+'))
-                {
-                    required.insert(format!("refusal {place}"));
-                }
+    for (module, code) in modules() {
+        for (function, text) in literals(&code) {
+            let place = format!("{module}::{function} {text}");
+            let rule = rules.iter().rfind(|rule| place.starts_with(&rule[2..]));
+            if rule.is_some_and(|rule| rule.starts_with('+')) {
+                required.insert(format!("refusal {place}"));
             }
         }
     }
@@ -80,16 +70,15 @@ fn variants(payload: &Payload) -> BTreeSet<String> {
         .collect()
 }
 
-/// An item's string literals of several words, except those of assertions and of errors that stop a replica.
-fn literals(item: &Item) -> Vec<String> {
-    let lines: Vec<&str> = item.lines.iter().map(|line| line.trim()).collect();
-    let code = lines
-        .join("\n")
-        .replace("\\\n", "")
-        .replace("'\"'", "")
-        .replace("\\\"", "{}");
-    let (mut found, mut statement) = (Vec::new(), String::new());
+/// The string literals of several words, except those of assertions and of errors that stop a replica. Each comes with the name
+/// of the function before it.
+fn literals(code: &str) -> Vec<(String, String)> {
+    let code = code.replace("\\\n", "").replace("'\"'", "").replace("\\\"", "{}");
+    let (mut found, mut statement, mut function) = (Vec::new(), String::new(), "");
     for pair in code.split('"').collect::<Vec<_>>().chunks_exact(2) {
+        if let Some((_, rest)) = pair[0].rsplit_once("fn ") {
+            function = rest.split(['(', '<']).next().unwrap_or_default();
+        }
         statement = (statement + pair[0])
             .rsplit([';', '}'])
             .next()
@@ -100,7 +89,7 @@ fn literals(item: &Item) -> Vec<String> {
             .any(|word| statement.contains(word));
         let text = without_claims(pair[1].to_owned());
         if !is_fatal && text.contains(' ') && fixed_parts(&text).any(|part| part.contains(char::is_alphabetic)) {
-            found.push(text);
+            found.push((function.to_owned(), text));
         }
     }
     found

@@ -1,11 +1,13 @@
 //! Turns the output of `inputs/log.sh` into log entries. Only the recorder uses it. The script's head describes the notation.
-use isx::daemon::core::command::Payload;
-use isx::daemon::core::entity::message::Letter;
-use isx::daemon::core::entity::timer::Timer;
-use isx::daemon::core::state::{ReplicaMeta, ShardWrite};
-use isx::protocol::codec;
-use isx::protocol::key::{self, KeyOrder, Position, RowKind};
-use isx::protocol::schema::rebuild::Cursor;
+use isx_protocol::codec;
+use isx_protocol::journal::Stamp;
+use isx_protocol::key::{self, KeyOrder, Position, RowKind};
+use isx_protocol::schema::rebuild::Cursor;
+use isx_state::command::Payload;
+use isx_state::entity::messages::message::Letter;
+use isx_state::entity::timers::timer::Timer;
+use isx_state::shard::ShardState;
+use isx_state::stored::{ReplicaMeta, ShardWrite};
 use raft::eraftpb::{Entry, EntryType};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -31,7 +33,11 @@ pub fn steps() -> Vec<Step> {
                 for command in &mut payload.commands {
                     inbox_rows::resolve_message_ids(command, &replay.rows);
                 }
-                entry(meta(&replay, &value["shard"].to_string()), &payload)
+                entry(
+                    meta(&replay, &value["shard"].to_string()),
+                    &payload,
+                    typed(&value["stamp"]),
+                )
             }
             None if value["begin"].is_string() => Step::Begin(
                 typed(&value["begin"]),
@@ -41,7 +47,7 @@ pub fn steps() -> Vec<Step> {
             None if value["restoring"].is_u64() => Step::Restoring(typed(&value["restoring"])),
             None => Step::Rows(typed(&value["key"]), typed(&value["value"]), typed(&value["count"])),
         };
-        replay.step::<isx::daemon::core::node::Node>(&step);
+        replay.step::<isx_core::node::Node>(&step);
         steps.push(step);
     }
     steps
@@ -59,18 +65,18 @@ fn meta<'a>(replay: &'a Replay, shard: &str) -> &'a ReplicaMeta {
         .expect("the shard exists")
 }
 
-fn entry(meta: &ReplicaMeta, payload: &Payload) -> Step {
+fn entry(meta: &ReplicaMeta, payload: &Payload, stamp: Option<Stamp>) -> Step {
     let mut hard_state = meta.hard_state.clone();
     hard_state.commit = meta.applied + 1;
     let mut entry = Entry {
         term: hard_state.term,
         index: hard_state.commit,
-        data: payload.encode(),
+        data: payload.encode_stamped(stamp),
         ..Entry::default()
     };
     if let Some(change) = payload.commands[0].conf_change() {
         entry.entry_type = EntryType::EntryConfChangeV2;
-        entry.context = std::mem::replace(&mut entry.data, isx::protocol::raft_codec::encode_conf_change(&change));
+        entry.context = std::mem::replace(&mut entry.data, isx_protocol::raft_codec::encode_conf_change(&change));
     }
     Step::Entry(ShardWrite {
         shard: meta.shard.id,
@@ -137,15 +143,33 @@ fn placeholder(name: &str, replay: &Replay) -> Value {
             let rows = Position::new(service, "").0..Position::end_of(service).0;
             replay.rows.all.range(rows).map(|(row, _)| json!(row)).collect()
         }
+        ("history", shard) => {
+            let state = ShardState::from_meta(meta(replay, shard));
+            json!((state.shard.epoch, state.retained().expect("a history").revision))
+        }
+        ("past", entity) => {
+            let (start, end) = isx_state::history::row::range_of(&position(entity));
+            replay.rows.all.range(start..end).map(|(row, _)| json!(row)).collect()
+        }
+        ("cursor", run) => json!(inbox_rows::run(&position(run), &replay.rows).0),
+        ("token", call) => {
+            let (run, id) = call.split_once(' ').expect("two words");
+            json!(format!(
+                "{:032x}/{id}",
+                inbox_rows::run(&position(run), &replay.rows).1.0
+            ))
+        }
         ("rebuild", name) => {
             let position = Position(format!("\0w{}", hex(name.as_bytes())).into());
             let row = &replay.rows.all[&key::row_key(&position, RowKind::Directory, &[])];
             let (_, number, ..): (String, u64, Cursor, bool) = codec::decode(row).expect("a rebuild");
             json!(number)
         }
-        _ => json!(
-            name.split_once('/')
-                .map_or_else(|| Position::end_of(name), |(service, key)| Position::new(service, key))
-        ),
+        _ => json!(position(name)),
     }
+}
+
+fn position(name: &str) -> Position {
+    name.split_once('/')
+        .map_or_else(|| Position::end_of(name), |(service, key)| Position::new(service, key))
 }

@@ -6,24 +6,31 @@ mod conversion;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use isx::daemon::core::integrity::slice::mix;
-use isx::daemon::core::state::State;
-use isx::daemon::store;
+use isx_core::node::NodeConfig;
+use isx_state::rows::State;
+use isx_state::slice::mix;
 use serde_json::Value;
 
 use super::meta::meta_hash;
 use super::node::Node;
-use super::release::{Release, input, output};
+use super::release::{Release, input, output, read, stores_of};
 use super::{http, replay, worker};
 
-fn current_programs() -> &'static Path {
+pub fn current_programs() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_isxd")).parent().expect("a folder")
 }
 
-/// Every row and meta after the log's tail is applied.
+/// Every row and meta of each lane, after the log's tail is applied.
 fn rows(release: &Release) -> Vec<String> {
-    let files = Node::unpack(release, current_programs());
-    let mut opened = store::inspect(&files.path("c/n1/data")).expect("the released store opens");
+    let (files, mut facts) = (Node::unpack(release, current_programs()), Vec::new());
+    for (prefix, store) in stores_of(files.home.path()) {
+        facts.extend(rows_of(&store).iter().map(|fact| format!("{prefix}{fact}")));
+    }
+    facts
+}
+
+fn rows_of(store: &Path) -> Vec<String> {
+    let mut opened = isx_store::inspect(store).expect("the released store opens");
     let list = |state: &dyn State| {
         let mut rows = Vec::new();
         let scanned = state.scan(&[], &[0xff], &mut |key, value| {
@@ -34,7 +41,11 @@ fn rows(release: &Release) -> Vec<String> {
     };
     let checkpointed = list(&opened.store);
     opened.recovered.commit_all();
-    let mut node = replay::start(replay::config(), opened.recovered, &mut opened.store);
+    let config = NodeConfig {
+        node: opened.identity.node,
+        ..replay::config()
+    };
+    let mut node = replay::start(config, opened.recovered, &mut opened.store);
     replay::settle(&mut node, &mut opened.store);
     let mut facts = list(&opened.store);
     assert!(
@@ -74,7 +85,8 @@ fn answers(release: &Release, programs: &Path) -> [Vec<String>; 3] {
             leaves(&value.expect(line), &format!("{number} {index}"), &mut facts);
         }
     }
-    let http = http::facts(&node, &release.lines("requests.txt"));
+    let requests = release.is_since_0_3().then(|| release.lines("requests.txt"));
+    let http = http::facts(&node, &requests.unwrap_or_default());
     let exchanges = release.has_workers().then(|| release.lines("exchanges.txt"));
     [facts, http, worker::facts(&node, &exchanges.unwrap_or_default())]
 }
@@ -108,7 +120,9 @@ fn a_node_serves_released_data_as_the_release_did() {
     for release in Release::all() {
         let [commands, http, worker] = answers(&release, current_programs());
         release.check("answers.txt", &commands);
-        release.check("http.txt", &http);
+        if release.is_since_0_3() {
+            release.check("http.txt", &http);
+        }
         if release.has_workers() {
             release.check("worker.txt", &worker);
         }
@@ -121,6 +135,9 @@ fn record() {
     let programs =
         PathBuf::from(std::env::var("ISX_RELEASE_BIN").expect("ISX_RELEASE_BIN names the folder of its programs"));
     let (release, node) = (Release::to_record(), Node::new(&programs));
+    for file in ["workflows.py", "workflows.mjs"] {
+        release.create(file, read(format!("tests/compat/inputs/{file}")).as_bytes());
+    }
     release.create(
         "node.tar.gz",
         &output(&mut node.shell("bash \"$REPO/tests/compat/inputs/node.sh\"")),

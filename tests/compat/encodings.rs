@@ -1,39 +1,30 @@
 //! `encodings.txt`: formats that serde does not derive, computed from fixed inputs.
 use bytes::{Bytes, BytesMut};
-use isx::daemon::core::state::{LogBatch, ReplicaMeta};
-use isx::daemon::store::{self, Outgoing, StoreIdentityCheck};
-use isx::protocol::change::{Cursor, prefix_range};
-use isx::protocol::client_record::RequestIds;
-use isx::protocol::id::{ClusterId, Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
-use isx::protocol::key::{self, KeyOrder, KeyRange, Position, RowKind};
-use isx::protocol::message::RaftMessage;
-use isx::protocol::{codec, hello, text};
-use isx::security::ca::{JoinLine, Pin};
-use isx::security::first_start::write_mark;
-use isx::security::token::token_hash;
+use isx_durable::first_start::write_mark;
+use isx_protocol::change::{Cursor, prefix_range};
+use isx_protocol::client_record::RequestIds;
+use isx_protocol::id::{ClusterId, Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
+use isx_protocol::key::{self, KeyOrder, KeyRange, Position, RowKind};
+use isx_protocol::message::RaftMessage;
+use isx_protocol::{codec, hello};
+use isx_security::ca::{JoinLine, Pin};
+use isx_security::token::token_hash;
+use isx_state::stored::{LogBatch, ReplicaMeta};
+use isx_store::{Outgoing, StoreIdentityCheck};
 
 use super::release::{Release, hex};
-use super::types;
+use super::samples;
 
 const NUMBER: u128 = 0x0123_4567_89ab_cdef_1122_3344_5566_7788;
 
 fn facts(release: &Release) -> Vec<String> {
     let mut frame = BytesMut::new();
     codec::encode_frame(&"value", &mut frame).expect("a frame");
-    let mut facts = vec![
+    let framing = vec![
         format!("frame {}", hex(&frame)),
         format!("alpn {}", hello::ALPN.escape_ascii()),
     ];
-    facts.extend((hello::PROTOCOL_OLDEST..=hello::PROTOCOL_NEWEST).map(|version| format!("protocol {version}")));
-    // The directory checks these bounds while it applies a command.
-    let bound = |rule: &text::Rule| {
-        format!(
-            "text {}.{} {}..={} {:?}",
-            rule.of, rule.field, rule.min, rule.max, rule.alphabet
-        )
-    };
-    facts.extend(text::RULES.iter().map(bound));
-    [facts, keys(), tokens(), snapshot(), raft_fields(release)].concat()
+    [framing, keys(), tokens(), snapshot(), raft_fields(release)].concat()
 }
 
 fn keys() -> Vec<String> {
@@ -61,7 +52,7 @@ fn keys() -> Vec<String> {
     // Founders derive their first shards from the configuration, each on its own.
     facts.push(format!(
         "presplit {}",
-        hex(&codec::encode(&isx::daemon::config::presplit_cuts("campaign", 5)))
+        hex(&codec::encode(&isx_daemon::config::presplit_cuts("campaign", 5)))
     ));
     facts
 }
@@ -113,7 +104,7 @@ fn snapshot() -> Vec<String> {
         create: Some(1),
     };
     write_mark(folder.path(), identity.cluster, identity.node).expect("a mark");
-    let opened = store::open(folder.path(), identity).expect("a new store");
+    let opened = isx_store::open(folder.path(), identity).expect("a new store");
     let ranges = KeyRange::all_of("a").row_ranges_sorted();
     let mut stage = opened
         .store
@@ -151,7 +142,11 @@ fn raft_fields(release: &Release) -> Vec<String> {
             facts.push(["raft".to_owned(), $(format!("{}={:?}", stringify!($field), $value.$field)),*].join(" "))
         };
     }
-    for (root, bytes) in types::samples(release) {
+    let mut pinned = samples::read(release, "types.txt");
+    if release.path("wire.txt").exists() {
+        pinned.extend(samples::read(release, "wire.txt"));
+    }
+    for samples::Sample { root, bytes, .. } in pinned {
         let mut entries = Vec::new();
         if root == "RaftMessage" {
             let message = codec::decode::<RaftMessage>(&bytes).expect("a message").message;
@@ -180,7 +175,7 @@ fn keys_tokens_and_snapshots_keep_their_encoding() {
     }
 }
 
-/// Needs the release's `types.txt`.
+/// Needs the release's `types.txt` and `wire.txt`.
 pub fn record(release: &Release) {
     release.record("encodings.txt", &facts(release));
 }

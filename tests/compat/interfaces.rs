@@ -1,16 +1,15 @@
 //! `commands.txt`, `json.txt`, `codes.txt` and `configuration.txt`: what scripts and operators rely on.
 //!
-//! Some facts come from `docs/reference`. The tests `cli` and `exits` compare those pages with the programs.
+//! Hidden flags and aliases are left out. Some facts come from `docs/reference`. The tests `cli` and `exits` compare those pages with the programs.
 use std::process::Command;
 
 use clap::CommandFactory;
-use isx::ctl::{Cli, exit, reference};
-use isx::daemon::config;
-use isx::protocol::error::Code;
+use isx_ctl::{Cli, exit, reference};
+use isx_daemon::config;
+use isx_protocol::error::Code;
 use serde_json::Value;
 
-use super::release::{Release, input, output, read};
-use super::source;
+use super::release::{Release, output, read};
 
 fn files() -> [(&'static str, Vec<String>); 4] {
     let (mut commands, mut root) = (Vec::new(), Cli::command());
@@ -40,16 +39,26 @@ fn isxctl(command: &clap::Command, path: &str, inherited: &[&clap::Arg], facts: 
         .collect();
     required.sort();
     facts.push(format!("{path} requires [{}]", required.join(" ")));
-    facts.extend(command.get_all_aliases().map(|alias| format!("{path} alias {alias}")));
+    facts.extend(
+        command
+            .get_visible_aliases()
+            .map(|alias| format!("{path} alias {alias}")),
+    );
     for arg in &args {
-        if arg.get_id() == "help" || arg.is_global_set() && inherited.contains(arg) {
+        // The help lists the global flags on a page of their own.
+        let is_hidden = arg.is_hide_set() && !arg.is_global_set();
+        if is_hidden || arg.get_id() == "help" || arg.is_global_set() && inherited.contains(arg) {
             continue;
         }
         let mut traits = vec![format!("takes {}", arg.get_num_args().unwrap_or_default())];
         traits.extend(arg.is_global_set().then(|| "global".to_owned()));
         let repeats = matches!(arg.get_action(), clap::ArgAction::Append | clap::ArgAction::Count);
         traits.extend(repeats.then(|| "repeats".to_owned()));
-        let shorts = arg.get_all_short_aliases().into_iter().flatten().chain(arg.get_short());
+        let shorts = arg
+            .get_visible_short_aliases()
+            .into_iter()
+            .flatten()
+            .chain(arg.get_short());
         traits.extend(shorts.map(|short| format!("short -{short}")));
         traits.extend(arg.get_env().map(|variable| format!("env {}", variable.display())));
         traits.extend(
@@ -62,13 +71,13 @@ fn isxctl(command: &clap::Command, path: &str, inherited: &[&clap::Arg], facts: 
                     .iter()
                     .map(|value| format!("default {}", value.display())),
             );
-            for value in arg.get_possible_values() {
-                traits.extend(value.get_name_and_aliases().map(|value| format!("value {value}")));
+            for value in arg.get_possible_values().iter().filter(|value| !value.is_hide_set()) {
+                traits.push(format!("value {}", value.get_name()));
             }
         }
         // A flag can get a new name if the old one stays as an alias.
         let aliases = arg
-            .get_all_aliases()
+            .get_visible_aliases()
             .into_iter()
             .flatten()
             .map(|alias| format!("--{alias}"));
@@ -76,12 +85,15 @@ fn isxctl(command: &clap::Command, path: &str, inherited: &[&clap::Arg], facts: 
             facts.extend(traits.iter().map(|fact| format!("{path} {name} {fact}")));
         }
     }
-    for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help") {
+    for inner in command
+        .get_subcommands()
+        .filter(|inner| inner.get_name() != "help" && !inner.is_hide_set())
+    {
         isxctl(inner, &format!("{path} {}", inner.get_name()), &args, facts);
     }
 }
 
-/// Reads the help, because the tree is private to the program. `inputs/reads.txt` uses the hidden flag.
+/// Reads the help, because the tree is private to the program.
 fn isxd(words: &[&str], facts: &mut Vec<String>) {
     let help = output(
         Command::new(env!("CARGO_BIN_EXE_isxd"))
@@ -137,6 +149,10 @@ fn members(schema: &Value, path: &str, is_required: bool, facts: &mut Vec<String
         words.join(" ")
     ));
     for (name, member) in schema["properties"].as_object().into_iter().flatten() {
+        // `simulate` repeats some members in snake case, for programs from before 0.3.0.
+        if path.starts_with("isx.simulate") && name.contains('_') {
+            continue;
+        }
         let is_required = schema["required"]
             .as_array()
             .is_some_and(|all| all.iter().any(|other| other == name));
@@ -166,15 +182,15 @@ fn codes() -> Vec<String> {
         )
     };
     let mut facts: Vec<String> = Code::ALL.iter().map(error).collect();
-    for item in source::all_items() {
-        if item.kind == "const" && item.module.ends_with("::exit") {
-            facts.push(format!(
-                "exit of {} {}",
-                item.module.split("::").next().unwrap_or_default(),
-                item.text()
-            ));
-        }
+    macro_rules! exits {
+        ($program:literal $module:path: $($name:ident)*) => {{
+            use $module as codes;
+            facts.extend([$(format!("exit of {} {} {}", $program, stringify!($name), codes::$name)),*]);
+        }};
     }
+    exits!("isxd" isx_daemon::error::exit: DONE USAGE INTERNAL DISK TEMPORARY REMOVED PERMISSION CONFIG DISK_FULL NEWER_DATA);
+    exits!("isxctl" isx_ctl::exit: OK UNEXPECTED USAGE NOT_FOUND CONFLICT REFUSED NOT_ALLOWED UNREACHABLE TIME_LIMIT UNKNOWN PARTLY
+        WARN CRITICAL CONSENT SKEW THROTTLED EXHAUSTED INVALID CHANGES INTERRUPTED);
     facts.extend(
         reference::findings()
             .lines()
@@ -204,22 +220,9 @@ fn configuration() -> Vec<String> {
 
 #[test]
 fn commands_json_codes_and_configuration_remain() {
-    for (file, mut facts) in files() {
-        // The one corrected result: 0.2.0 refused a viewer's backup, so a backup timer needed a key that could drop every service.
-        if file == "codes.txt" && facts.iter().any(|fact| fact == "backup create, situation 9: 0") {
-            facts.push("backup create, situation 9: 6".to_owned());
-        }
-        // `--lost` can replace the list of survivors, so that list became optional. Every released command line still parses.
-        for command in ["isxctl recover plan", "isxctl recover run"] {
-            if facts.contains(&format!("{command} requires []")) {
-                facts.push(format!("{command} requires [#1]"));
-            }
-        }
-        for release in Release::all() {
+    for (file, facts) in files() {
+        for release in Release::all().into_iter().filter(Release::is_since_0_3) {
             release.check(file, &facts);
-        }
-        if file == "commands.txt" {
-            Release::first().check(file, &[facts, input("be0e491-differences.txt")].concat());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 use std::process::Command;
 
 use bytes::Bytes;
-use isx_protocol::activity::Body;
+use isx_protocol::activity::{Answer, Body};
 use isx_protocol::codec;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{Position, RowKind, split_row_key};
@@ -114,6 +114,12 @@ pub fn transcript<E: Engine>(steps: &[Step]) -> Vec<String> {
     lines
 }
 
+/// The position and the hashes in a line of `applied.txt`. The rest has Rust names, and only explains a failure.
+pub fn hashes(line: &str) -> String {
+    let words: Vec<&str> = line.splitn(7, ' ').collect();
+    [&words[..2], &words[3..6]].concat().join(" ")
+}
+
 /// The first variants in a value.
 fn label(value: &impl serde::Serialize, count: usize) -> String {
     let variants = describe(value).variants.into_iter().filter(|(of, _)| *of != "Option");
@@ -140,6 +146,10 @@ fn refused_messages(rows: &Rows) -> impl Iterator<Item = String> {
         match codec::decode::<Letter>(rows.all.get(key)?).ok()?.body {
             Body::Refused { code, reason, .. } => Some(format!("replies {code:?}: {reason}")),
             Body::Decided { state, reason, .. } => Some(format!("replies {state:?}: {reason}")),
+            Body::Answer {
+                outcome: Answer::Refused(reason),
+                ..
+            } => Some(format!("answers: {reason}")),
             _ => None,
         }
     })

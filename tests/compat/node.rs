@@ -1,12 +1,13 @@
 //! A one-node cluster of real processes in a temporary folder.
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use isx::protocol::id::NodeId;
-use isx::protocol::message::Role;
-use isx::security::ca::{Authority, certificate_request_for};
+use isx_protocol::id::NodeId;
+use isx_protocol::message::Role;
+use isx_security::ca::{Authority, certificate_request_for};
 use tempfile::TempDir;
 
 use super::release::{Release, output, read, repository};
@@ -93,8 +94,17 @@ impl Node {
 
     /// Starts the node, and waits until it has registered its new address. No client must dial the recorded one.
     pub fn start(&mut self) {
+        self.start_with_gateway(self.path("http.sock").as_os_str());
+    }
+
+    /// The same for the packages, which need TCP: the gateway listens at `$ISX_ENDPOINT`.
+    pub fn start_on_tcp(&mut self) {
+        self.start_with_gateway(self.port.address.to_string().as_ref());
+    }
+
+    fn start_with_gateway(&mut self, listener: &OsStr) {
         let mut command = self.shell("exec isxd run --config c/n1/isxd.toml");
-        command.env("ISX_HTTP_PLAIN", self.path("http.sock"));
+        command.env("ISX_HTTP_PLAIN", listener);
         let log = self.path("log");
         let process = self.process.insert(
             command

@@ -8,19 +8,17 @@ use std::process::Command;
 pub struct Release(PathBuf);
 
 impl Release {
-    /// be0e491. Its stored and peer formats are not the current ones, so only its interfaces for programs are recorded.
-    pub fn first() -> Self {
-        Self(repository("tests/compat/releases/be0e491"))
-    }
-
-    /// The fully recorded releases: all but the first.
+    /// Every release with a folder. be0e491 has none: its stores are converted, and are in `data/`.
     pub fn all() -> Vec<Self> {
         let folders = fs::read_dir(repository("tests/compat/releases")).expect("the releases");
-        let mut all: Vec<Self> = folders.map(|entry| Self(entry.expect("a folder").path())).collect();
-        // The checks of signatures and private types need files that 25c77517 does not have.
-        all.retain(|release| release.0 != Self::first().0 && release.name() != "25c77517");
+        let all: Vec<Self> = folders.map(|entry| Self(entry.expect("a folder").path())).collect();
         assert!(!all.is_empty(), "no release is recorded");
         all
+    }
+
+    /// The one release whose nodes and clients this build talks to.
+    pub fn previous() -> Self {
+        Self(repository("tests/compat/releases/25c77517"))
     }
 
     pub fn to_record() -> Self {
@@ -37,6 +35,11 @@ impl Release {
     /// Workers came after bbddf4b.
     pub fn has_workers(&self) -> bool {
         self.name() != "bbddf4b"
+    }
+
+    /// From 0.3.0 on, a release's documented interfaces are pinned. Of earlier releases, only the stored data is.
+    pub fn is_since_0_3(&self) -> bool {
+        !["bbddf4b", "6edffc8"].contains(&&*self.name())
     }
 
     pub fn path(&self, file: &str) -> PathBuf {
@@ -61,9 +64,14 @@ impl Release {
 
     /// Panics unless each fact in the file is among the current ones.
     pub fn check(&self, file: &str, current: &[String]) {
-        let known: BTreeSet<&String> = current.iter().collect();
+        self.check_by(file, current, str::to_owned);
+    }
+
+    /// The same, but compares only the part of each fact that `pinned` returns.
+    pub fn check_by(&self, file: &str, current: &[String], pinned: fn(&str) -> String) {
+        let known: BTreeSet<String> = current.iter().map(|fact| pinned(fact)).collect();
         let mut lost = self.lines(file);
-        lost.retain(|fact| !known.contains(fact));
+        lost.retain(|fact| !known.contains(&pinned(fact)));
         let show = |fact: &String| {
             let shared = |other: &&String| other.bytes().zip(fact.bytes()).take_while(|(a, b)| a == b).count();
             let closest = current.iter().max_by_key(shared).map_or("", String::as_str);
@@ -85,6 +93,14 @@ pub fn repository(path: impl AsRef<Path>) -> PathBuf {
         .find(|folder| folder.join("Cargo.lock").exists())
         .expect("the workspace")
         .join(path)
+}
+
+/// The stores of an unpacked `node.tar.gz`, one for each lane, with the prefix of their lines in `rows.txt`.
+pub fn stores_of(home: &Path) -> Vec<(String, PathBuf)> {
+    let data = home.join("c/n1/data");
+    let lanes = (1..).map(|lane| (format!("lane {lane}: "), data.join(format!("lanes/{lane}"))));
+    let lanes = lanes.take_while(|(_, store)| store.exists());
+    [(String::new(), data.clone())].into_iter().chain(lanes).collect()
 }
 
 /// Reads a file. A relative path starts at the repository's root.

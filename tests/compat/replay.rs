@@ -1,12 +1,13 @@
 //! Applies log entries on a follower whose clock stands still, so no election, planner or timer adds to the log.
-use isx::daemon::core::effect::{Effect, Effects};
-use isx::daemon::core::limits;
-use isx::daemon::core::memory::Memory;
-use isx::daemon::core::node::{Hibernation, Node, NodeConfig};
-use isx::daemon::core::replica::Replica;
-use isx::daemon::core::state::{Recovered, State};
-use isx::daemon::core::time::{Clock, Span, Time};
-use isx::protocol::id::{ClusterId, NodeId};
+use isx_core::effect::{Effect, Effects};
+use isx_core::node::{Hibernation, Node, NodeConfig};
+use isx_core::replica::Replica;
+use isx_protocol::id::{ClusterId, NodeId};
+use isx_state::limits;
+use isx_state::memory::Memory;
+use isx_state::rows::State;
+use isx_state::stored::Recovered;
+use isx_state::time::{Clock, Span, Time};
 
 const CLOCK: Clock = Clock {
     now: Time(1),

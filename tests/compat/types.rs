@@ -1,95 +1,76 @@
-//! `types.txt`: golden bytes of every wire and stored type. A line has a root type, bytes, and what those bytes mean.
-use std::collections::BTreeSet;
-
-use isx::daemon::core::command::Payload;
-use isx::daemon::core::entity::{head, message as rows, schema, tentative};
-use isx::daemon::core::state;
-use isx::protocol::sample::Sampler;
-use isx::protocol::walk::walk;
-use isx::protocol::{activity, codec, error, hello, message, operator, request};
+//! `types.txt`: bytes of each variant of each stored type, and of the handshake, which never changes.
+use isx_protocol::{access_list, activity, error, hello, inbox, journal, message, operator, quota};
+use isx_protocol::{raft_codec, reclaim, recovery, reservation, standby};
+use isx_state::entity::document::head;
+use isx_state::entity::handlers::{self, workflow};
+use isx_state::entity::messages::{broadcast, index_updates, message as rows, refusals};
+use isx_state::entity::pools::tentative;
+use isx_state::entity::schemas::schema;
+use isx_state::entity::timers::schedule;
+use isx_state::{command, history, local, stored};
 use raft::eraftpb;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use super::describe::{Description, describe};
-use super::release::{Release, hex, input, unhex};
-use super::source;
+use super::release::Release;
+use super::samples::{self, Root};
+use super::{declarations, encodings, wire};
 
-struct Root {
-    name: &'static str,
-    /// Decodes a value, then encodes and describes it.
-    read: fn(&[u8]) -> Reading,
-    samples: fn() -> Vec<Vec<u8>>,
-}
-
-type Reading = Result<(String, Description), codec::CodecError>;
-
-impl Root {
-    fn of<T: Serialize + DeserializeOwned>(name: &'static str) -> Self {
-        Self {
-            name,
-            read: |bytes| codec::decode::<T>(bytes).map(|value| (hex(&codec::encode(&value)), describe(&value))),
-            // Random values have distinct numbers. The walk supplies each variant that they miss.
-            samples: || {
-                let random = (0..600).filter_map(|seed| {
-                    let mut sampler = Sampler::new(seed);
-                    (sampler.items, sampler.text) = (usize::from(seed >= 100), "a".to_owned());
-                    Some(codec::encode(&sampler.value::<T>().ok()?).to_vec())
-                });
-                random
-                    .rev()
-                    .chain(walk::<T>().samples.into_iter().map(|sample| sample.bytes))
-                    .collect()
-            },
-        }
-    }
-
-    fn fact(&self, bytes: &[u8]) -> String {
-        match (self.read)(bytes) {
-            Ok((encoded, description)) => format!("{} {encoded} {}", self.name, description.text),
-            Err(error) => format!("{} {} {error}", self.name, hex(bytes)),
-        }
-    }
-}
-
-/// The other types occur inside these. The first three also do, but their variants make shorter lines alone.
+/// The other types occur inside these. The first two also do, but their variants make shorter lines alone.
 fn roots() -> Vec<Root> {
     vec![
         Root::of::<error::Code>("Code"),
         Root::of::<activity::Body>("Body"),
-        Root::of::<isx::protocol::waits::WaitCode>("WaitCode"),
         Root::of::<hello::Hello>("Hello"),
         Root::of::<hello::HelloReply>("HelloReply"),
-        Root::of::<request::RequestFrame>("RequestFrame"),
-        Root::of::<request::Response>("Response"),
-        Root::of::<request::ResponseFrame>("ResponseFrame"),
-        Root::of::<message::RaftMessage>("RaftMessage"),
-        Root::of::<message::PeerFrame>("PeerFrame"),
-        Root::of::<message::SnapshotHeader>("SnapshotHeader"),
         Root::of::<message::SnapshotManifest>("SnapshotManifest"),
-        Root::of::<message::SnapshotReply>("SnapshotReply"),
-        Root::of::<message::SnapshotPart>("SnapshotPart"),
-        Root::of::<Payload>("Payload"),
-        Root::of::<isx::protocol::raft_codec::Adapter<eraftpb::ConfChangeV2>>("ConfChangeV2"),
-        Root::of::<state::LogBatch>("LogBatch"),
-        Root::of::<state::ReplicaMeta>("ReplicaMeta"),
-        Root::of::<state::StoreIdentity>("StoreIdentity"),
-        Root::of::<state::StagedCopy>("StagedCopy"),
+        Root::of::<command::Payload>("Payload"),
+        Root::of::<raft_codec::Adapter<eraftpb::ConfChangeV2>>("ConfChangeV2"),
+        Root::of::<stored::LogBatch>("LogBatch"),
+        Root::of::<stored::ReplicaMeta>("ReplicaMeta"),
+        Root::of::<stored::StoreIdentity>("StoreIdentity"),
+        Root::of::<stored::StagedCopy>("StagedCopy"),
+        Root::of::<local::AcceptedLoss>("AcceptedLoss"),
+        Root::of::<journal::Journal>("ShardJournal"),
+        Root::of::<isx_state::journal::row::Header>("ShardJournalHeader"),
+        Root::of::<isx_protocol::history::wire::ShardHistory>("ShardHistory"),
+        Root::of::<history::row::EntryRow>("HistoryEntry"),
+        // The directory's rows.
         Root::of::<operator::ConfigChange>("ConfigChange"),
+        Root::of::<operator::ShardEvent>("ShardEvent"),
+        Root::of::<isx_protocol::events::ClusterEvent>("ClusterEvent"),
+        Root::of::<isx_protocol::op::Task>("Task"),
+        Root::of::<isx_protocol::shard_map::Dropped>("Dropped"),
+        Root::of::<operator::ShardMarks>("ShardMarks"),
+        Root::of::<operator::Mute>("Mute"),
+        Root::of::<isx_protocol::user::User>("User"),
+        Root::of::<access_list::AccessList>("AccessList"),
+        Root::of::<reclaim::Retention>("Retention"),
+        Root::of::<quota::Quotas>("Quotas"),
+        Root::of::<journal::Follower>("Follower"),
+        Root::of::<standby::StandbyState>("StandbyState"),
+        Root::of::<recovery::RecoveryState>("RecoveryState"),
+        Root::of::<isx_protocol::backup::RestoreState>("RestoreState"),
+        // The rows of entities.
         Root::of::<head::Remembered>("Remembered"),
         Root::of::<head::SchemaMark>("SchemaMark"),
         Root::of::<head::Expiry>("Expiry"),
-        Root::of::<isx::protocol::access_list::AccessList>("AccessList"),
-        Root::of::<isx::protocol::reclaim::Retention>("Retention"),
-        Root::of::<isx::protocol::reclaim::Residue>("Residue"),
-        Root::of::<isx::protocol::reservation::Reservation>("ReservationOutcome"),
-        Root::of::<isx::protocol::inbox::CallState>("CallState"),
+        Root::of::<reclaim::Residue>("Residue"),
+        Root::of::<reservation::Reservation>("ReservationOutcome"),
+        Root::of::<inbox::CallState>("CallState"),
+        Root::of::<handlers::Header>("InboxHeader"),
+        Root::of::<handlers::Queued>("Queued"),
+        Root::of::<handlers::Backlog>("Backlog"),
+        Root::of::<workflow::Record>("Run"),
+        Root::of::<workflow::journal::Entry>("RunEntry"),
+        Root::of::<schedule::NamedTimer>("NamedTimer"),
         Root::of::<rows::Letter>("Letter"),
         Root::of::<rows::Partner>("Partner"),
         Root::of::<rows::Source>("Source"),
         Root::of::<rows::Tally>("Tally"),
         Root::of::<rows::Parked>("Parked"),
         Root::of::<rows::Rejections>("Rejections"),
+        Root::of::<refusals::Archive>("RefusalArchive"),
+        Root::of::<broadcast::Broadcast>("Broadcast"),
+        Root::of::<index_updates::Pending>("PendingUpdate"),
         Root::of::<schema::ChildRow>("ChildRow"),
         Root::of::<schema::Sums>("Aggregates"),
         Root::of::<tentative::Reservation>("Reservation"),
@@ -98,100 +79,22 @@ fn roots() -> Vec<Root> {
     ]
 }
 
-/// The root type and the bytes of each line.
-pub fn samples(release: &Release) -> Vec<(String, Vec<u8>)> {
-    let sample = |line: &String| {
-        let words: Vec<&str> = line.splitn(3, ' ').collect();
-        (words[0].to_owned(), unhex(words[1]))
-    };
-    release.lines("types.txt").iter().map(sample).collect()
-}
-
 #[test]
 fn released_bytes_keep_their_meaning() {
-    let roots = roots();
     for release in Release::all() {
-        let fact = |(name, bytes): &(String, Vec<u8>)| Some(roots.iter().find(|root| root.name == name)?.fact(bytes));
-        release.check(
-            "types.txt",
-            &samples(&release).iter().filter_map(fact).collect::<Vec<_>>(),
-        );
+        let checked = samples::check(&samples::read(&release, "types.txt"), &roots());
+        checked.unwrap_or_else(|error| panic!("{}/types.txt: {error}", release.name()));
     }
-}
-
-/// A test cannot name a private type, and no data directory has all variants. So their declarations are pinned.
-#[test]
-fn private_stored_types_keep_their_declarations() {
-    let serialized = source::all_items().iter().filter(|item| item.is_serialized);
-    let facts: Vec<String> = serialized.flat_map(source::Item::layout).collect();
-    for release in Release::all() {
-        release.check("private-types.txt", &facts);
-    }
-}
-
-#[test]
-fn changes_that_survive_a_round_trip_are_found() {
-    macro_rules! fact {
-        ($($variants:tt)*) => {{
-            #[derive(Serialize, Deserialize)]
-            enum Example { $($variants)* }
-            Root::of::<Example>("Example").fact(&[0, 7, 7])
-        }};
-    }
-    let released = fact!(A { x: u64, y: u64 }, B { x: u64, y: u64 });
-    assert_eq!(released, fact!(A { x: u64, y: u64 }, B { x: u64, y: u64 }, C));
-    assert_ne!(released, fact!(B { x: u64, y: u64 }, A { x: u64, y: u64 }));
-    assert_ne!(released, fact!(A { y: u64, x: u64 }));
-    assert_ne!(released, fact!(A { x: u32, y: u64 }));
-    assert_ne!(
-        released,
-        fact!(A {
-            x: u64,
-            y: u64,
-            z: bool
-        })
-    );
 }
 
 #[test]
 #[ignore = "records a new release"]
 fn record() {
-    let (mut facts, mut seen) = (Vec::new(), BTreeSet::new());
-    for root in roots() {
-        // `encodings.txt` needs values in which any two of Raft's fields differ.
-        let at_least = if root.name == "ReplicaMeta" { 4 } else { 1 };
-        for (index, bytes) in (root.samples)().into_iter().enumerate() {
-            let (_, description) = (root.read)(&bytes).expect(root.name);
-            if index < at_least || !description.forms.is_subset(&seen) {
-                seen.extend(description.forms);
-                facts.push(root.fact(&bytes));
-            }
-        }
-    }
-    let names: BTreeSet<&str> = seen.iter().flat_map(|(name, _)| name.split(['<', '>'])).collect();
-    let exempt = input("unpinned-types.txt");
-    let (mut private, mut missed) = (Vec::new(), Vec::new());
-    for item in source::all_items().iter().filter(|item| item.is_serialized) {
-        let path = format!("{}::{}", item.module, item.name);
-        // A module's public path can skip the group that holds it.
-        let ending = format!(
-            "::{}::{}",
-            item.module.rsplit("::").next().unwrap_or_default(),
-            item.name
-        );
-        let is_sampled = names.iter().any(|name| *name == path || name.ends_with(&ending));
-        match item.is_public && item.is_reachable {
-            _ if is_sampled || exempt.iter().any(|prefix| path.starts_with(prefix)) => {}
-            true => missed.push(path),
-            false => private.extend(item.layout()),
-        }
-    }
-    assert!(
-        missed.is_empty(),
-        "add to `roots` or to inputs/unpinned-types.txt: {missed:#?}"
-    );
+    let ((stored, stored_types), (sent, sent_types)) =
+        (samples::choose(&roots(), 1), samples::choose(&wire::roots(), 3));
+    declarations::assert_complete(&stored_types, &sent_types);
     let release = Release::to_record();
-    release.record("types.txt", &facts);
-    release.record("private-types.txt", &private);
-    super::encodings::record(&release);
+    release.record("types.txt", &stored);
+    release.record("wire.txt", &sent);
+    encodings::record(&release);
 }

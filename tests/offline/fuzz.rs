@@ -47,7 +47,6 @@ fn corpus(seed: u64) -> Vec<Vec<u8>> {
         let messages = vec![sample.value];
         corpus.push(codec::encode(&PeerFrame { persisted: 1, messages }).to_vec());
     }
-    corpus.extend(crate::compat::protocol_1::requests());
     for text in [
         r#"{"a":1,"b":[1,2.50,{"c":null}],"d":"é\u00e9"}{"a":null,"b":{"c":1}}"#,
         include_str!("../../examples/schemas/campaign.toml"),

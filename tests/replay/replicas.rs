@@ -1,4 +1,4 @@
-//! The replicas of node 1, reduced to what apply needs.
+//! The replicas of one node or lane, reduced to what apply needs.
 use std::collections::BTreeMap;
 
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId, ShardId};
@@ -18,28 +18,33 @@ use isx_state::stored::{ReplicaMeta, ShardWrite, first_meta};
 
 use crate::log::{Engine, Rows};
 
-const NODE: NodeId = NodeId(1);
-
-/// Each shard's state, and the meta that has its position in the log.
-#[derive(Default)]
-pub struct Replicas(BTreeMap<ShardId, (ShardState, ReplicaMeta)>);
+pub struct Replicas {
+    node: NodeId,
+    /// Each shard's state, and the meta that has its position in the log.
+    all: BTreeMap<ShardId, (ShardState, ReplicaMeta)>,
+}
 
 impl Replicas {
+    pub fn of(node: NodeId) -> Self {
+        let all = BTreeMap::new();
+        Self { node, all }
+    }
+
     /// Adds a replica, unless the node has it already or is no member.
     pub fn add(&mut self, meta: ReplicaMeta) {
-        if let Some(own) = meta.shard.replica_on(NODE).map(|own| own.id) {
+        if let Some(own) = meta.shard.replica_on(self.node).map(|own| own.id) {
             self.restore(ReplicaMeta { replica: own, ..meta });
         }
     }
 
     pub fn restore(&mut self, meta: ReplicaMeta) {
-        self.0
+        self.all
             .entry(meta.shard.id)
             .or_insert((ShardState::from_meta(&meta), meta));
     }
 
     pub fn metas(&self) -> Vec<ReplicaMeta> {
-        self.0
+        self.all
             .values()
             .map(|(state, meta)| state.to_meta(meta.clone()))
             .collect()
@@ -47,14 +52,14 @@ impl Replicas {
 
     /// The shard's descriptor, and the index of its next entry.
     pub fn next(&self, shard: ShardId) -> Option<(&ShardDescriptor, u64)> {
-        self.0
+        self.all
             .get(&shard)
             .map(|(state, meta)| (&state.shard, meta.applied.max(meta.shaped) + 1))
     }
 
     pub fn apply(&mut self, shard: ShardId, entry: &Entry, rows: &mut dyn State) -> Vec<Response> {
         let mut directory = Directory::load(rows).expect("the directory is readable");
-        let (mut state, mut meta) = self.0.remove(&shard).expect("the shard exists");
+        let (mut state, mut meta) = self.all.remove(&shard).expect("the shard exists");
         if directory.map.policy.skips.contains(&SkippedEntry {
             shard,
             index: entry.index,
@@ -62,7 +67,7 @@ impl Replicas {
         }) {
             skip(&state.shard, entry.index, entry.term, rows);
             set_applied(&mut meta, entry);
-            self.0.insert(shard, (state, meta));
+            self.all.insert(shard, (state, meta));
             return vec![outcome_unknown(RequestId(0)); entry.payload.commands.len()];
         }
         let (members, position) = (meta.conf_state.clone(), (meta.applied_term, meta.applied));
@@ -71,7 +76,7 @@ impl Replicas {
             members: &members,
             is_written_off: meta.written_off,
             directory: Some(&mut directory)
-                .filter(|_| self.0.contains_key(&DIRECTORY_SHARD) || shard == DIRECTORY_SHARD),
+                .filter(|_| self.all.contains_key(&DIRECTORY_SHARD) || shard == DIRECTORY_SHARD),
             rules: &mut RuleCache::default(),
             accepts_relay: false,
             others: self,
@@ -86,7 +91,7 @@ impl Replicas {
                     ..right.to_first_meta()
                 }),
                 Consequence::Merged(right) => {
-                    meta.written_off |= self.0.remove(&right.id).expect("it was found").1.written_off
+                    meta.written_off |= self.all.remove(&right.id).expect("it was found").1.written_off
                 }
                 Consequence::Members(members) => meta.conf_state = members,
                 Consequence::Quarantined(replica) => meta.written_off |= replica == meta.replica,
@@ -98,22 +103,22 @@ impl Replicas {
         if !is_stalled {
             set_applied(&mut meta, entry);
         }
-        self.0.insert(shard, (state, meta));
+        self.all.insert(shard, (state, meta));
         // A replica that has applied an entry which the others skip is written off.
         for SkippedEntry { shard, index, .. } in &directory.map.policy.skips {
-            if let Some((state, meta)) = self.0.get_mut(shard).filter(|(_, meta)| meta.applied >= *index) {
+            if let Some((state, meta)) = self.all.get_mut(shard).filter(|(_, meta)| meta.applied >= *index) {
                 meta.written_off |= rows.get(&skipped_row(&state.shard, *index)) == Ok(None);
             }
         }
         let mut map = ShardMap::default();
         map.learn(&directory.map.view());
-        for (state, _) in self.0.values() {
+        for (state, _) in self.all.values() {
             map.learn_shard(&state.shard);
         }
         let routing = Routing {
-            node: NODE,
+            node: self.node,
             map: &map,
-            shard: &self.0[&shard].0.shard,
+            shard: &self.all[&shard].0.shard,
             position,
         };
         let answer = |(command, answer): (_, Option<Response>)| {
@@ -138,18 +143,18 @@ fn set_applied(meta: &mut ReplicaMeta, entry: &Entry) {
 
 impl OtherReplicas for Replicas {
     fn sealed(&self, shard: &ShardDescriptor) -> Option<(&ShardState, bool)> {
-        let (state, meta) = self.0.get(&shard.id)?;
+        let (state, meta) = self.all.get(&shard.id)?;
         (state.shard == *shard).then_some((state, meta.written_off))
     }
 
     fn hold(&self, entity: &Position) -> bool {
-        self.0.values().any(|(state, _)| state.shard.range.contains(entity))
+        self.all.values().any(|(state, _)| state.shard.range.contains(entity))
     }
 }
 
 impl Engine for Replicas {
     fn found(founders: &[NodeInfo], services: Vec<ServiceConfig>) -> Vec<ReplicaMeta> {
-        let mut replicas = Self::default();
+        let mut replicas = Self::of(NodeId(1));
         for shard in first_shards(founders, &services).1 {
             replicas.add(first_meta(shard, Default::default()));
         }
@@ -157,7 +162,7 @@ impl Engine for Replicas {
     }
 
     fn apply(write: &ShardWrite, metas: &mut Vec<ReplicaMeta>, rows: &mut Rows) -> Vec<Response> {
-        let mut replicas = Self::default();
+        let mut replicas = Self::of(NodeId(1));
         metas.drain(..).for_each(|meta| replicas.restore(meta));
         let entry = Entry::decode(&Committed::from(write.entries[0].clone())).expect("a released entry decodes");
         let is_next = replicas

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use self::log::transcript;
 use self::meta::meta_hash;
-use self::release::{Release, output, repository};
+use self::release::{Release, output, repository, stores_of};
 use self::replicas::Replicas;
 use self::stores::Contents;
 
@@ -32,7 +32,8 @@ fn unpack(archive: &std::path::Path) -> TempDir {
 #[test]
 fn released_logs_give_the_same_rows_and_answers() {
     for release in Release::all() {
-        release.check("applied.txt", &transcript::<Replicas>(&log::steps(&release)));
+        let lines = transcript::<Replicas>(&log::steps(&release));
+        release.check_by("applied.txt", &lines, log::hashes);
     }
 }
 
@@ -40,22 +41,28 @@ fn released_logs_give_the_same_rows_and_answers() {
 fn the_log_of_a_released_store_gives_the_same_rows() {
     for release in Release::all() {
         let files = unpack(&release.path("node.tar.gz"));
-        let Contents {
-            rows,
-            metas,
-            checkpointed_rows,
-            ..
-        } = Contents::of(&files.path().join("c/n1/data"), true);
-        let mut facts = vec![format!("{} rows, {checkpointed_rows} at the checkpoint", rows.len())];
-        facts.extend(
-            rows.iter()
-                .map(|(key, value)| format!("{} {:016x}", key.escape_ascii(), mix(0, value))),
-        );
-        facts.extend(
-            metas
-                .iter()
-                .map(|meta| format!("meta {} {:016x}", meta.shard.id, meta_hash(0, meta))),
-        );
+        let mut facts = Vec::new();
+        for (prefix, store) in stores_of(files.path()) {
+            let Contents {
+                rows,
+                metas,
+                checkpointed_rows,
+                ..
+            } = Contents::of(&store, true);
+            facts.push(format!(
+                "{prefix}{} rows, {checkpointed_rows} at the checkpoint",
+                rows.len()
+            ));
+            facts.extend(
+                rows.iter()
+                    .map(|(key, value)| format!("{prefix}{} {:016x}", key.escape_ascii(), mix(0, value))),
+            );
+            facts.extend(
+                metas
+                    .iter()
+                    .map(|meta| format!("{prefix}meta {} {:016x}", meta.shard.id, meta_hash(0, meta))),
+            );
+        }
         release.check("rows.txt", &facts);
     }
 }

@@ -29,7 +29,7 @@ impl Contents {
             opened.recovered.commit_all();
         }
         let (logs, checkpointed_rows) = (committed(&opened.recovered), rows(&opened.store).len());
-        let mut replicas = Replicas::default();
+        let mut replicas = Replicas::of(opened.identity.node);
         for meta in opened.recovered.replicas.iter().filter(|meta| !meta.destroyed) {
             replicas.restore(meta.clone());
         }

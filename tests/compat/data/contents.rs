@@ -3,10 +3,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use isx::daemon::config::Config;
-use isx::daemon::core::node::NodeConfig;
-use isx::daemon::core::state::State;
-use isx::daemon::store;
+use isx_core::node::NodeConfig;
+use isx_daemon::config::Config;
+use isx_state::rows::State;
 
 use super::meta_hash;
 use super::replay;
@@ -22,7 +21,7 @@ impl Contents {
     pub fn of(dir: &Path) -> Self {
         let Config { founders, services, .. } =
             Config::load(&dir.with_file_name("isxd.toml")).expect("a configuration");
-        let mut opened = store::inspect(dir).expect("the store opens");
+        let mut opened = isx_store::inspect(dir).expect("the store opens");
         let checkpointed = rows(&opened.store);
         let config = NodeConfig {
             founders,

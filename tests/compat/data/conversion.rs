@@ -3,8 +3,8 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Output;
 
-use isx::daemon::config::Config;
-use isx::daemon::store::{self, OpenError, Opened, StoreIdentityCheck};
+use isx_daemon::config::Config;
+use isx_store::{OpenError, Opened, StoreIdentityCheck};
 
 use super::contents::{Contents, assert_log_gives_checkpoint};
 use super::{Node, current_programs, output};
@@ -48,7 +48,7 @@ impl Stores {
 
     fn open(&self) -> Result<Opened, OpenError> {
         let Config { cluster, node, .. } = Config::load(&self.0.path("stores/isxd.toml")).expect("a configuration");
-        store::open(
+        isx_store::open(
             &self.0.path("stores/data"),
             StoreIdentityCheck {
                 cluster,

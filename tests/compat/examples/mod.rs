@@ -1,16 +1,11 @@
-//! Unchanged copies of the released examples. They only need to compile; the sweep runs the released programs.
-//!
-//! One copy stands for all releases whose example differs from it only in comments and texts.
-#![allow(dead_code, deprecated)]
+//! The Rust API: unchanged copies of what each release's manual shows. They only need to compile.
+#![allow(dead_code, deprecated, clippy::all)]
 
 #[rustfmt::skip]
-#[path = "6edffc8"]
-mod v0_2_0 {
-    mod worker;
-}
-
-#[rustfmt::skip]
-mod bbddf4b {
+#[path = "25c77517"]
+mod v0_3_0 {
+    mod manual;
     mod quickstart;
     mod typed;
+    mod worker;
 }
