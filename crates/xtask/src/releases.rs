@@ -6,7 +6,7 @@ use crate::Result;
 use crate::cargo::{cargo, execute, export, repository};
 
 /// The commit of each release.
-const RELEASES: [&str; 3] = ["be0e491", "bbddf4b", "6edffc8"];
+const RELEASES: [&str; 4] = ["be0e491", "bbddf4b", "6edffc8", "25c77517"];
 
 /// The examples that the tests run, in each release that has them.
 const EXAMPLES: [&str; 3] = ["examples/quickstart", "examples/typed", "examples/worker"];
