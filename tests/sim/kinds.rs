@@ -20,7 +20,7 @@ macro_rules! kinds {
         impl Kind {
             pub const ALL: &[Kind] = &[$(Kind::$name,)+];
 
-            /// The kind's weight. The slow tier runs an eighth as many seeds, and the sweep three times as many.
+            /// The kind's weight. A round of full runs has an eighth as many seeds, and the sweep three times as many.
             pub fn seeds(self) -> u64 {
                 match self { $(Kind::$name => $seeds,)+ }
             }

@@ -80,7 +80,10 @@ pub fn check(kind: Kind, run: &Options) -> Result<Report, String> {
 }
 
 pub fn assert_all_pass(runs: impl Iterator<Item = (Kind, Options)>) -> Vec<Report> {
-    let results = in_parallel(&Vec::from_iter(runs), |(kind, run)| check(*kind, run));
+    assert_no_failure(in_parallel(&Vec::from_iter(runs), |(kind, run)| check(*kind, run)))
+}
+
+pub fn assert_no_failure(results: Vec<Result<Report, String>>) -> Vec<Report> {
     let failures: Vec<&str> = results
         .iter()
         .filter_map(|result| Some(result.as_ref().err()?.as_str()))
