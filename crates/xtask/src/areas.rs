@@ -2,21 +2,17 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::cargo::{SIM, cargo, command, execute, output, repository, run_tests};
-use crate::inputs::Reader;
-use crate::{Result, dist, releases};
-
-type Build = fn(Settings) -> Result<Vec<Part>>;
+use crate::cargo::{SIM, cargo, command, execute, list_tests, must_pass, output, repository};
+use crate::parts::Part;
+use crate::processes::{self, UPGRADE_TESTS};
+use crate::{Result, dist, mutants};
 
 pub struct Area {
     pub name: &'static str,
-    /// The packages whose tests or programs it runs.
-    pub packages: &'static [&'static str],
-    pub reader: Reader,
-    /// The profile, unless `--profile` chooses it.
-    pub fixed_profile: Option<&'static str>,
-    /// Builds the area. It is `None` for the mutants, whose records list the parts.
-    pub parts: Option<Build>,
+    /// Whether `--profile` applies.
+    pub takes_profile: bool,
+    /// Builds the area.
+    pub parts: fn(Settings) -> Result<Vec<Part>>,
 }
 
 #[derive(Clone, Copy)]
@@ -26,45 +22,22 @@ pub struct Settings<'a> {
     pub minutes: Option<u64>,
 }
 
-/// What passes or fails as a whole.
-pub struct Part {
-    pub name: String,
-    /// Whether it searches for the time of `--hours`. Such a search includes the usual one.
-    pub is_timed: bool,
-    pub run: Box<dyn FnMut() -> Result>,
-}
-
 pub const DEFAULT_PROFILE: &str = "sweep";
-
-const SIMULATED: Area = Area {
-    name: "",
-    packages: &["isx-sim", "isx-store"],
-    reader: Reader::Simulator,
-    fixed_profile: Some(DEFAULT_PROFILE),
-    parts: None,
-};
-const REAL: Area = Area {
-    name: "",
-    packages: &["isx"],
-    reader: Reader::Processes,
-    fixed_profile: None,
-    parts: None,
-};
 
 #[rustfmt::skip]
 pub const AREAS: [Area; 12] = [
-    Area { name: "sim", parts: Some(sim), fixed_profile: Some("search"), ..SIMULATED },
-    Area { name: "windows", parts: Some(|_| tests(SIM, "sweep::windows", &[])), ..SIMULATED },
-    Area { name: "fleet", parts: Some(|_| tests(FLEET, "fleet::sweep::", &[])), reader: Reader::Fleet, fixed_profile: Some("fast"), ..SIMULATED },
-    Area { name: "model", parts: Some(model), packages: &[], reader: Reader::Model, fixed_profile: Some("-") },
-    Area { name: "mutants", parts: None, ..SIMULATED },
-    Area { name: "cluster", parts: Some(cluster), ..REAL },
-    Area { name: "backup", parts: Some(|settings| tests(&settings.select("cluster"), BACKUP_TESTS, &[])), ..REAL },
-    Area { name: "upgrade", parts: Some(upgrade), ..REAL },
-    Area { name: "deploy", parts: Some(deploy), reader: Reader::Deployment, fixed_profile: Some("release"), ..REAL },
-    Area { name: "fuzz", parts: Some(fuzz), reader: Reader::Offline, ..REAL },
-    Area { name: "http", parts: Some(http), ..REAL },
-    Area { name: "package", parts: Some(package), reader: Reader::Packaging, fixed_profile: Some("-"), ..REAL },
+    Area { name: "sim", takes_profile: false, parts: sim },
+    Area { name: "windows", takes_profile: false, parts: |_| tests(SIM, "sweep::windows", &[]) },
+    Area { name: "fleet", takes_profile: false, parts: |_| tests(FLEET, "fleet::sweep::", &[]) },
+    Area { name: "model", takes_profile: false, parts: |_| Ok(vec![model()]) },
+    Area { name: "mutants", takes_profile: false, parts: |_| mutants::build(&[]) },
+    Area { name: "cluster", takes_profile: true, parts: cluster },
+    Area { name: "backup", takes_profile: true, parts: |settings| processes::ignored(settings.profile, BACKUP_TESTS) },
+    Area { name: "upgrade", takes_profile: true, parts: |settings| processes::ignored(settings.profile, UPGRADE_TESTS) },
+    Area { name: "deploy", takes_profile: false, parts: deploy },
+    Area { name: "fuzz", takes_profile: true, parts: fuzz },
+    Area { name: "http", takes_profile: true, parts: http },
+    Area { name: "package", takes_profile: false, parts: package },
 ];
 
 /// Every simulator sweep that no other part or command runs, so that a new module cannot be left out.
@@ -73,55 +46,16 @@ const SIM_TESTS: &str = "sweep:: --skip sweep::search --skip sweep::windows --sk
 const SEARCH: &str = "--profile search --package isx-sim --test sim";
 /// The checks of a debug build read all shards in each round. `--workspace` shares the build with `--profile fast` of other areas.
 const FLEET: &str = "--profile fast --workspace --test sim";
-const UPGRADE_TESTS: &str = "sweep::upgrade::";
 const BACKUP_TESTS: &str = "sweep::backup::";
 
-impl Settings<'_> {
-    /// With `--workspace`, these areas use the same features and share one build.
-    fn select(self, program: &str) -> String {
-        format!("--profile {} --workspace --test {program}", self.profile)
-    }
-}
-
-impl Part {
-    fn new(name: &str, run: impl FnMut() -> Result + 'static) -> Self {
-        Self {
-            name: name.to_owned(),
-            is_timed: false,
-            run: Box::new(run),
-        }
-    }
-
-    fn timed(self, is_timed: bool) -> Self {
-        Self { is_timed, ..self }
-    }
-}
-
-/// Builds a test program, and lists its ignored tests that match a filter.
 fn list(selection: &str, filter: &str) -> Result<Vec<String>> {
-    let listing = output(&mut cargo(&format!("test {selection} -- --ignored --list {filter}")))?;
-    let names = Vec::from_iter(
-        listing
-            .lines()
-            .filter_map(|line| line.strip_suffix(": test").map(String::from)),
-    );
-    match names.is_empty() {
-        true => Err(format!("no test of `{selection}` matches `{filter}`").into()),
-        false => Ok(names),
-    }
+    list_tests(selection, &format!("--ignored {filter}"))
 }
 
 fn test(selection: &str, name: &str) -> Command {
     cargo(&format!(
         "test {selection} -- --ignored --nocapture --test-threads 1 --exact {name}"
     ))
-}
-
-fn must_pass(tests: &mut Command) -> Result {
-    match run_tests(tests)? {
-        0 => Err("no test ran".into()),
-        _ => Ok(()),
-    }
 }
 
 /// One part for each test.
@@ -142,28 +76,18 @@ fn sim(settings: Settings) -> Result<Vec<Part>> {
     parts.extend(tests(SEARCH, SIM_TESTS, &[])?);
     let minutes = settings.minutes.unwrap_or(0).to_string();
     let searches = tests(SEARCH, "sweep::search", &[("ISX_SWEEP_MINUTES", &minutes)])?;
-    parts.extend(searches.into_iter().map(|part| part.timed(true)));
+    parts.extend(searches.into_iter().map(Part::timed));
     Ok(parts)
 }
 
-fn model(_: Settings) -> Result<Vec<Part>> {
+pub fn model() -> Part {
     let mut check = cargo("test --locked --manifest-path tests/model/Cargo.toml --target-dir target/model");
-    Ok(vec![Part::new("tests/model", move || must_pass(&mut check))])
+    Part::new("tests/model", move || must_pass(&mut check))
 }
 
 fn cluster(settings: Settings) -> Result<Vec<Part>> {
     let filter = format!("sweep:: --skip {UPGRADE_TESTS} --skip {BACKUP_TESTS}");
-    tests(&settings.select("cluster"), &filter, &[])
-}
-
-fn upgrade(settings: Settings) -> Result<Vec<Part>> {
-    let releases = releases::build_all()?;
-    let releases = releases.to_str().ok_or("the path of the releases is not UTF-8")?;
-    tests(
-        &settings.select("cluster"),
-        UPGRADE_TESTS,
-        &[("ISX_RELEASES", releases)],
-    )
+    processes::ignored(settings.profile, &filter)
 }
 
 fn deploy(_: Settings) -> Result<Vec<Part>> {
@@ -186,7 +110,7 @@ fn package(_: Settings) -> Result<Vec<Part>> {
 }
 
 fn fuzz(settings: Settings) -> Result<Vec<Part>> {
-    let selection = settings.select("offline");
+    let selection = format!("--profile {} --workspace --test offline", settings.profile);
     let time = Duration::from_secs(60 * settings.minutes.unwrap_or(0));
     let first: u64 = (std::env::var("ISX_FUZZ_SEED").map_or(Ok(1), |seed| seed.parse()))
         .map_err(|error| format!("ISX_FUZZ_SEED is not a number: {error}"))?;
@@ -202,7 +126,7 @@ fn fuzz(settings: Settings) -> Result<Vec<Part>> {
                 seed += 1;
             }
         };
-        Part::new(name, search).timed(true)
+        Part::new(name, search).timed()
     };
     Ok(list(&selection, "sweep::")?.iter().map(part).collect())
 }
@@ -229,7 +153,7 @@ fn http(settings: Settings) -> Result<Vec<Part>> {
             .map_err(|error| format!("{error}; docs/internals/testing.md says how to install {tool}"))?;
     }
     // The programs of the cluster tests. A plain build has other features, and would compile everything again.
-    let selection = settings.select("cluster");
+    let selection = processes::selection(settings.profile);
     execute(&mut cargo(&format!("test --no-run {selection} --target-dir target")))?;
     let script = |program: &str, file: &str, arguments: &str| {
         let mut script = command(program, &format!("tests/cluster/http/{file} {arguments}"));
@@ -243,7 +167,7 @@ fn http(settings: Settings) -> Result<Vec<Part>> {
         script("pytest", "packages/sweep_handlers.py", "-s"),
         script("pytest", "packages/sweep_workflows.py", "-s"),
         script("pytest", "packages/sweep_typescript_workflows.py", "-s"),
-        script("python3", "outside/api.py", &seconds).timed(true),
+        script("python3", "outside/api.py", &seconds).timed(),
         script("python3", "outside/console.py", ""),
         script("python3", "outside/proxy.py", ""),
         script("python3", "outside/openapi_types.py", ""),

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 
-use crate::Result;
+use crate::{Result, file};
 
 /// Selects the optimized simulator. Every command uses this selection, so all share one build.
 pub const SIM: &str = "--profile sweep --package isx-sim --test sim";
@@ -82,6 +82,33 @@ pub fn run_tests(command: &mut Command) -> Result<u64> {
     match status.success() {
         true => Ok(passed),
         false => Err(format!("`{}` failed: {status}", line(command)).into()),
+    }
+}
+
+pub fn must_pass(tests: &mut Command) -> Result {
+    match run_tests(tests)? {
+        0 => Err("no test ran".into()),
+        _ => Ok(()),
+    }
+}
+
+/// Builds a test program, and lists the tests that its arguments select. There must be one.
+pub fn list_tests(selection: &str, arguments: &str) -> Result<Vec<String>> {
+    let listing = output(&mut cargo(&format!("test {selection} -- --list {arguments}")))?;
+    let names = listing.lines().filter_map(|line| line.strip_suffix(": test"));
+    let names = Vec::from_iter(names.map(String::from));
+    match names.is_empty() {
+        true => Err(format!("no test of `{selection}` matches `{arguments}`").into()),
+        false => Ok(names),
+    }
+}
+
+/// Returns the name if the workspace has such a profile.
+pub fn profile(name: &str) -> Result<&str> {
+    let is_defined = file::read("Cargo.toml")?.contains(&format!("\n[profile.{name}]"));
+    match is_defined || ["dev", "test", "release", "bench"].contains(&name) {
+        true => Ok(name),
+        false => Err(format!("`{name}` is not the name of a profile").into()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rewrites the tracked files in which xtask keeps results.
+//! Rewrites the files in which xtask keeps seeds and progress.
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 

@@ -23,6 +23,17 @@ pub fn commit(revision: &str) -> Result<String> {
     }
 }
 
+/// The commit at which the current branch left `origin/main`, or else `main`. Without either, it is `HEAD`.
+pub fn branch_point() -> Result<String> {
+    match ["origin/main", "main"]
+        .into_iter()
+        .find_map(|branch| commit(branch).ok())
+    {
+        Some(branch) => commit(output(command("git", "merge-base HEAD").arg(branch))?.trim()),
+        None => commit("HEAD"),
+    }
+}
+
 /// The paths that differ between a revision and the working tree, including untracked files and both names of a moved file.
 pub fn changed(revision: &str) -> Result<BTreeSet<String>> {
     let mut changed = paths(&format!("diff -z --name-only --no-renames {} --", commit(revision)?))?;

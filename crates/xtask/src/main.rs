@@ -2,19 +2,21 @@
 mod areas;
 mod book;
 mod cargo;
+mod check;
 mod dist;
 mod file;
 mod git;
 mod image;
-mod inputs;
 mod mutants;
+mod parts;
+mod processes;
 mod progress;
 mod quick;
 mod records;
 mod releases;
-mod results;
 mod sweep;
 mod traces;
+mod tree;
 mod workspace;
 
 use std::process::ExitCode;
@@ -27,17 +29,32 @@ usage: cargo xtask COMMAND
   dist [--from DIR]   Build the Debian package and the tarball into target/dist. --from packs built programs.
   quick [FILTER]      Run the unit tests of the edited packages, and the scenarios
     -p PACKAGE          Test this package instead; can be repeated
-  sweep [AREA]        Run the long searches that have not passed on this content: sim, windows, fleet, model, mutants, cluster,
-                      backup, upgrade, deploy, fuzz, http, package, or all
-    --status            Show which parts have passed, and run nothing
-    --again             Also run the parts that have passed
-    --changed REV       Run only the areas whose inputs differ from that commit
+  check [FILTER...]   Check a change: run the tests in tests/cluster that match a filter, simulations on new seeds, the mutants
+                      of the changed files, and the model if it changed. Exits with 3 if the time ran out.
+    --since REV         Compare the working tree with this commit (default: where the branch left origin/main or main)
+    --seed N            Start the simulations at this seed (default: random)
+    --minutes N         The time limit, a third of which is for simulations (default: 30)
+    --profile NAME      Build the tests in tests/cluster with this profile (default: dev)
+  sweep [AREA]        Run the long searches, or resume them: sim, windows, fleet, model, mutants, cluster, backup, upgrade,
+                      deploy, fuzz, http, package, or all
+    --again             Start over instead of resuming
     --part TEXT         Run only the parts of the area whose names contain the text
     --hours N           Let sim, fuzz and http each search for that long
     --profile NAME      Build cluster, backup, upgrade, fuzz and http with this profile (default: sweep)
-  mutants [NAME]      Check that the tests find every bug in tests/mutants, or one
-    --changed REV       Check only the mutants whose files or records differ from that commit
+  mutants [NAME...]   Check that the tests find every bug in tests/mutants, or the named ones
   same-traces REV     Check that the working tree and a commit simulate the same events";
+
+#[derive(Default)]
+struct Options<'a> {
+    from: Option<&'a str>,
+    since: Option<&'a str>,
+    seed: Option<&'a str>,
+    minutes: Option<&'a str>,
+    part: Option<&'a str>,
+    hours: Option<&'a str>,
+    profile: Option<&'a str>,
+    again: bool,
+}
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -49,7 +66,7 @@ fn main() -> ExitCode {
         Some(Ok(())) => ExitCode::SUCCESS,
         Some(Err(error)) => {
             eprintln!("error: {error}");
-            ExitCode::FAILURE
+            ExitCode::from(if error.is::<check::Incomplete>() { 3 } else { 1 })
         }
         None => {
             eprintln!(
@@ -64,19 +81,19 @@ fn main() -> ExitCode {
 /// Returns `None` if the words are not a valid command line.
 fn run(words: &[&str]) -> Option<Result> {
     let (command, mut rest) = words.split_first()?;
-    let (mut options, mut packages, mut argument) = (sweep::Options::default(), Vec::new(), None);
+    let (mut options, mut packages, mut arguments) = (Options::default(), Vec::new(), Vec::new());
     let mut next = || rest.split_off_first().copied();
-    let mut from = None;
     while let Some(word) = next() {
-        let (slot, value) = match (*command, word) {
-            ("dist", "--from") => (&mut from, next()?),
-            ("sweep" | "mutants", "--changed") => (&mut options.changed, next()?),
-            ("sweep", "--part") => (&mut options.part, next()?),
-            ("sweep", "--hours") => (&mut options.hours, next()?),
-            ("sweep", "--profile") => (&mut options.profile, next()?),
-            ("sweep", "--again" | "--status") => {
-                options.again |= word == "--again";
-                options.status |= word == "--status";
+        let slot = match (*command, word) {
+            ("dist", "--from") => &mut options.from,
+            ("check", "--since") => &mut options.since,
+            ("check", "--seed") => &mut options.seed,
+            ("check", "--minutes") => &mut options.minutes,
+            ("check" | "sweep", "--profile") => &mut options.profile,
+            ("sweep", "--part") => &mut options.part,
+            ("sweep", "--hours") => &mut options.hours,
+            ("sweep", "--again") => {
+                options.again = true;
                 continue;
             }
             ("quick", "-p" | "--package") => {
@@ -84,22 +101,31 @@ fn run(words: &[&str]) -> Option<Result> {
                 continue;
             }
             _ if word.starts_with('-') => return None,
-            _ => (&mut argument, word),
+            _ => {
+                arguments.push(word);
+                continue;
+            }
         };
-        if slot.replace(value).is_some() {
+        if slot.replace(next()?).is_some() {
             return None;
         }
     }
-    Some(match (*command, argument) {
-        ("dist", None) => dist::run(from),
-        ("quick", filter) => quick::run(&packages, filter),
-        ("sweep", _) if options.status && (options.again || options.hours.is_some()) => return None,
-        ("sweep", area) if options.part.is_some() && (options.status || area.is_none_or(|area| area == "all")) => {
-            return None;
-        }
-        ("sweep", area) => sweep::run(&sweep::Options { area, ..options }),
-        ("mutants", name) => mutants::run(name, options.changed),
-        ("same-traces", Some(revision)) => traces::compare(revision),
+    Some(match (*command, &arguments[..]) {
+        ("dist", []) => dist::run(options.from),
+        ("quick", [] | [_]) => quick::run(&packages, arguments.pop()),
+        ("check", filters) => check::run(filters, &options),
+        ("sweep", [] | ["all"]) if options.part.is_some() => return None,
+        ("sweep", [] | ["all"]) => sweep::run(None, &options),
+        ("sweep", [area]) => sweep::run(Some(area), &options),
+        ("mutants", names) => mutants::run(names),
+        ("same-traces", [revision]) => traces::compare(revision),
         _ => return None,
     })
+}
+
+fn positive(option: &str, text: &str) -> Result<f64> {
+    match text.parse() {
+        Ok(number) if number > 0.0 && number <= 1_000.0 => Ok(number),
+        _ => Err(format!("{option} takes a positive number up to 1000, not `{text}`").into()),
+    }
 }

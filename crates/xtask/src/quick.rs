@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use crate::cargo::{UNIFIED, cargo, execute, run_tests};
 use crate::workspace::Workspace;
-use crate::{Result, git, results};
+use crate::{Result, git};
 
 const SIMULATOR: &str = "isx-sim";
 const SCENARIO_FILES: [&str; 2] = ["tests/scenarios/", "tests/sim/"];
@@ -22,7 +22,7 @@ pub fn run(named: &[&str], filter: Option<&str>) -> Result {
     for path in &edited {
         match workspace.owner(path) {
             Some(package) => drop(packages.insert(package)),
-            None if is_scenario(path) || path == results::FILE => {}
+            None if is_scenario(path) => {}
             None => untested.push(path.as_str()),
         }
     }

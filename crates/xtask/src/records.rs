@@ -10,7 +10,7 @@ pub const FOLDER: &str = "tests/mutants/";
 /// A search misses a mutant that shows in one run of fifty less than once in 20,000 times.
 pub const SEEDS_MAX: u64 = 500;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Mutant {
     pub name: String,
     /// The file that holds the record.
@@ -21,6 +21,7 @@ pub struct Mutant {
     edits: Vec<Edit>,
 }
 
+#[derive(Clone)]
 pub enum Check {
     /// Some seed of this kind of run breaks the property. `seed` did so last.
     Run {
@@ -36,6 +37,7 @@ pub enum Check {
     },
 }
 
+#[derive(Clone)]
 struct Edit {
     file: String,
     text: String,
@@ -71,6 +73,7 @@ pub fn read() -> Result<Vec<Mutant>> {
     mutants.sort_by(|a, b| a.name.cmp(&b.name));
     match mutants.windows(2).find(|pair| pair[0].name == pair[1].name) {
         Some(pair) => Err(format!("two mutants have the name {}", pair[0].name).into()),
+        None if mutants.is_empty() => Err(format!("{FOLDER} is empty").into()),
         None => Ok(mutants),
     }
 }

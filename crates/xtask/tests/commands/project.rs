@@ -44,9 +44,7 @@ impl Project {
             &[mutant("A", "state"), mutant("B", "sim")].join("\n"),
         );
         project.write(".gitignore", "/target\n");
-        project.write(".ci/package", r#"echo package >> "$LOG""#);
-        project.write("docs/page.md", "");
-        project.git("init --quiet");
+        project.git("init --quiet --initial-branch main");
         project.commit();
         project
     }
@@ -74,7 +72,7 @@ impl Project {
         self.git("-c user.name=test -c user.email=test@example.org commit --quiet --message change");
     }
 
-    fn git(&self, arguments: &str) {
+    pub fn git(&self, arguments: &str) {
         assert!(self.command("git", arguments).status().unwrap().success());
     }
 
