@@ -36,7 +36,8 @@ const BLOCKERS: [(&str, &str); 3] = [
     ("outgoing_messages", "outgoing"),
     ("parked_messages", "parked"),
 ];
-/// A deleted entity stays for as long as its requests may be retried.
+/// A deleted entity stays for as long as its requests may be retried. The test cannot skip that time: a cluster refuses to while a
+/// message waits or is leased, and the cells `inboxes` and `leases` need both.
 const RECLAIMED_WITHIN: Duration = Duration::from_secs(25 * 60);
 
 fn states_of(kind: RowKind) -> &'static [&'static str] {
