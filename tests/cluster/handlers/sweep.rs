@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::{ACCOUNT, Account, Amount, Running, add, create_service, inbox, queue_add};
-use crate::support::{Cluster, Wait, test, until, variable};
+use crate::support::{Cluster, Wait, test, until};
 
 const ALARM: &str = r#"
 service = "alarm"
@@ -82,7 +82,7 @@ async fn list(client: &Client, service: &str) -> Vec<ListItem> {
 #[ignore = "sweep"]
 fn timers_due_at_once_fire_exactly_once_across_a_restart() {
     test(async {
-        let count = variable("ISX_TIMERS", 100_000);
+        let count = 100_000;
         let mut cluster = Cluster::start();
         create_service(&cluster, "alarm", ALARM);
         let client = cluster.client().await;
@@ -184,8 +184,7 @@ fn assert_peak_memory(cluster: &Cluster, limit_mib: u64, when: &str) {
 #[ignore = "sweep"]
 fn a_backlog_stays_within_the_memory_setting() {
     test(async {
-        let (count, memory_mib) = (variable("ISX_BACKLOG", 1_000_000), variable("ISX_MEMORY_MIB", 512));
-        let entities = variable("ISX_BACKLOG_ENTITIES", count.div_ceil(4));
+        let (count, entities, memory_mib) = (1_000_000, 250_000, 512);
         let mut cluster = Cluster::prepare();
         for node in ["c/n1", "c/n2", "c/n3"] {
             cluster

@@ -1,5 +1,4 @@
-//! Changed requests of every role to a live cluster; afterwards every shard serves. `ISX_FUZZ_SECS` (default 5) and
-//! `ISX_FUZZ_SEED` (default 1) set how long and which.
+//! Changed requests of every role to a live cluster; afterwards every shard serves. `ISX_FUZZ_SEED` (default 1) chooses them.
 //!
 //! What an admin may rightly do to a cluster and what would leave less of it is taken out and named in
 //! [`is_an_admins_to_do`]; all else is sent, valid or not, to any node.
@@ -176,10 +175,7 @@ async fn tidy(client: &Client) {
 #[test]
 #[ignore = "sweep"]
 fn every_shard_serves_after_changed_requests_of_every_role() {
-    let (seed, time) = (
-        variable("ISX_FUZZ_SEED", 1),
-        Duration::from_secs(variable("ISX_FUZZ_SECS", 5)),
-    );
+    let (seed, time) = (variable("ISX_FUZZ_SEED", 1), Duration::from_secs(5));
     test(async {
         let mut cluster = Cluster::start();
         let client = cluster.client().await;

@@ -1,8 +1,8 @@
 //! Nodes are killed with SIGKILL over and over while they append, checkpoint and merge. Each acknowledged write is checked against the test's
 //! own record: it is read back before the key's next write or at the end, and each write must make exactly the next version.
 //!
-//! `ISX_KILLS=1000` sets the number of kills. With `ISX_KILLS_POWER=1` each node has an ext4 file system of its own, which drops all unsynced
-//! writes at each kill. That needs root, loop devices and `xfs_io` (package xfsprogs).
+//! With `ISX_KILLS_POWER=1` each node has an ext4 file system of its own, which drops all unsynced writes at each kill.
+//! That needs root, loop devices and `xfs_io` (package xfsprogs).
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use crate::support::{Cluster, PATIENCE, caught_up, test, variable};
 
+const KILLS: u64 = 12;
 const WRITERS: u64 = 16;
 const KEYS_PER_WRITER: usize = 100;
 /// With the smallest memory setting, about a thousand documents make a checkpoint. Unit: bytes.
@@ -48,7 +49,7 @@ fn no_acknowledged_write_is_lost_or_doubled_by_kills() {
             .map(|number| write(client.clone(), number, progress.clone()))
             .collect();
         let (mut rng, mut kills) = (fastrand::Rng::with_seed(variable("ISX_SEED", 1)), 0);
-        while kills < variable("ISX_KILLS", 12) {
+        while kills < KILLS {
             let (wanted, began) = (progress.writes.load(Relaxed) + rng.u64(1..300), Instant::now());
             while progress.writes.load(Relaxed) < wanted {
                 assert!(writers.try_join_next().is_none(), "a writer failed after {kills} kills");

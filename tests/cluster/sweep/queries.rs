@@ -1,13 +1,11 @@
 //! The servers' CPU time for "the active campaigns of one advertiser, by spend, top 20", at two sizes. Run it on an optimised build.
-//!
-//! `ISX_CAMPAIGNS=50000` sets the smaller size. The larger one is ten times that.
 use std::time::{Duration, Instant};
 
 use isx::client::{Client, Query};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::support::{Cluster, test, until, variable};
+use crate::support::{Cluster, test, until};
 
 const SCHEMA: &str = r#"service = "campaign"
 fields.advertiser.type = "string"
@@ -22,8 +20,7 @@ const ROUNDS: usize = 9;
 #[test]
 #[ignore = "sweep"]
 fn the_top_20_of_ten_times_the_campaigns_cost_at_most_twice_the_cpu() {
-    let count = variable("ISX_CAMPAIGNS", 50_000);
-    let [small, large] = [count, 10 * count].map(measure);
+    let [small, large] = [50_000, 500_000].map(measure);
     assert!(large <= 2 * small, "{small:?} and {large:?}");
 }
 

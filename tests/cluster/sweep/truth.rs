@@ -4,14 +4,7 @@
 //! answer. Meanwhile nodes are killed, stopped and continued, their disks get nearly full, shards are frozen, and leaderships move. After each
 //! round everything is healed, all that was written is read, and the answers are compared with it; at the very end once more.
 //!
-//! | variable | what it sets |
-//! |---|---|
-//! | `ISX_DRILL_SECS` | how long it goes on; 12 otherwise |
-//! | `ISX_DRILL_CLIENTS` | how many clients |
-//! | `ISX_DRILL_SEED` | what is drawn |
-//!
-//! An hour: `ISX_DRILL_SECS=3600 cargo test --release --test cluster truth -- --ignored --nocapture`. Each node has a tmpfs of its own,
-//! so the test needs the right to mount.
+//! `ISX_SEED` chooses the writes and the faults. Each node has a tmpfs of its own, so the test needs the right to mount.
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,6 +22,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{Cluster, Ran, Wait, test, variable};
 
+const DURATION: Duration = Duration::from_secs(12);
+const CLIENTS: u64 = 24;
 /// Keys of one round; each gets a field for each write.
 const KEYS: u64 = 48;
 /// How long one round's load and faults last.
@@ -389,9 +384,7 @@ async fn judge(client: &Client, asked: &[Asked], counts: &mut Counts, false_answ
 #[ignore = "sweep"]
 fn no_answer_is_false_under_faults() {
     test(async {
-        let whole = Duration::from_secs(variable("ISX_DRILL_SECS", 12));
-        let hedgers = variable("ISX_DRILL_CLIENTS", 24);
-        let mut rng = fastrand::Rng::with_seed(variable("ISX_DRILL_SEED", 1));
+        let mut rng = fastrand::Rng::with_seed(variable("ISX_SEED", 1));
         let mut cluster = Cluster::prepare();
         let disks = Disks::mount(&cluster);
         (0..3).for_each(|n| cluster.run(n));
@@ -404,7 +397,7 @@ fn no_answer_is_false_under_faults() {
         let (began, mut counts, mut false_answers) = (Instant::now(), Counts::default(), Vec::new());
         let mut settled: Vec<Asked> = Vec::new();
         for round in 0.. {
-            let left = whole.saturating_sub(began.elapsed());
+            let left = DURATION.saturating_sub(began.elapsed());
             if left.is_zero() {
                 break;
             }
@@ -415,7 +408,7 @@ fn no_answer_is_false_under_faults() {
             let nodes: Vec<NodeId> = operator.cached_map().nodes.iter().map(|node| node.id).collect();
             let stop = Arc::new(AtomicBool::new(false));
             let mut running = JoinSet::new();
-            for number in 0..hedgers {
+            for number in 0..CLIENTS {
                 let hedger = Hedger {
                     rng: fastrand::Rng::with_seed(rng.u64(..)),
                     clients: clients.clone(),

@@ -1,6 +1,6 @@
 """Exact sums while nodes are killed. `cargo xtask sweep http` runs this file with pytest.
 
-$ISX_WRITES is the number of writes of each test, and $ISX_SEED chooses the transfers.
+$ISX_SEED chooses the transfers.
 """
 
 import os
@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import isx
 from waiting import until
 
-WRITES = int(os.environ.get("ISX_WRITES", 10_000))
-KILLS = max(2, WRITES // 1000)
+WRITES = 10_000
+KILLS = 10
 
 
 def under_kills(local, service, write, split=None):

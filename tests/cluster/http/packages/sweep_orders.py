@@ -1,7 +1,7 @@
 """examples/apps/orders under faults, and again after a restore. `cargo xtask sweep http` runs this file with pytest.
 
-$ISX_ORDERS is the number of orders, and $ISX_SEED chooses them and the victims. Each fault hits while a stage of the
-orders is placed. The provider delays a tenth of that stage until the fault is over, so no fault meets an idle cluster.
+$ISX_SEED chooses the orders and the victims. Each fault hits while a stage of the orders is placed.
+The provider delays a tenth of that stage until the fault is over, so no fault meets an idle cluster.
 """
 
 import contextlib
@@ -26,8 +26,8 @@ from provider import CARD_LIMIT, Charge, Provider
 from shop import APPROVAL_LIMIT, Order, shop_order
 from waiting import until
 
-ORDERS = int(os.environ.get("ISX_ORDERS", 5000))
-ROUNDS = 1 if ORDERS < 2000 else 2
+ORDERS = 5000
+ROUNDS = 2
 ENDED = ("completed", "failed", "cancelled")
 # The scarce warehouse runs out.
 STOCK = {f"w-{number:02}": 10 * ORDERS for number in range(19)} | {"w-scarce": ORDERS // 20}
