@@ -8,7 +8,7 @@ use isx::protocol::change::Since;
 use isx::protocol::error::Code;
 use isx::protocol::key::{KeyRange, Position};
 use isx::protocol::message::Role;
-use isx::protocol::request::{Request, Response};
+use isx::protocol::request::{ChangeContent, ListContent, Request, Response};
 
 use super::line::{Line, Stream};
 use super::{Any, Scene, get, put};
@@ -105,7 +105,10 @@ pub async fn unread(scene: &Arc<Scene>, stop: &Arc<AtomicBool>) -> Result<String
     let document = format!(r#"{{"fill":"{}"}}"#, "x".repeat(64 << 10));
     for n in 0..64 {
         let mut request = put(&format!("large-{n}"));
-        if let Request::Write(write) = &mut request {
+        if let Request::Write {
+            write, dry_run: false, ..
+        } = &mut request
+        {
             write.change = isx::protocol::request::Change::Put(document.clone().into());
         }
         writer.ask(request).await?;
@@ -114,7 +117,7 @@ pub async fn unread(scene: &Arc<Scene>, stop: &Arc<AtomicBool>) -> Result<String
         from: Position::new("campaign", "large-"),
         to: Position::end_of("campaign"),
         limit: 10_000,
-        documents: true,
+        content: ListContent::Documents,
     };
     let lines = lines(scene, 64, Role::Viewer).await?;
     let mut streams = Vec::new();
@@ -149,7 +152,7 @@ pub async fn watches(scene: &Arc<Scene>, stop: &Arc<AtomicBool>) -> Result<Strin
             after,
         }],
         limit: 10,
-        documents: false,
+        content: ChangeContent::Keys,
         wait_ms: 30_000,
     };
     let mut lines = lines(scene, 8, Role::Viewer).await?;

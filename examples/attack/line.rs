@@ -7,7 +7,7 @@ use isx::protocol::codec;
 use isx::protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
 use isx::protocol::message::Role;
 use isx::protocol::request::{Request, RequestFrame, Response, ResponseFrame};
-use isx::security::tls::{CLUSTER_NAME, client_config};
+use isx_security::tls::{CLUSTER_NAME, client_config};
 use quinn::{RecvStream, SendStream, TransportConfig, VarInt};
 
 use super::{Any, Scene};

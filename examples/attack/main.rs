@@ -25,7 +25,7 @@ use clap::{Parser, ValueEnum};
 use isx::protocol::id::RequestId;
 use isx::protocol::message::Role;
 use isx::protocol::request::{Change, Condition, Request, Response, Write};
-use isx::security::ca::{Authority, read_key};
+use isx_security::ca::{Authority, read_key};
 
 use self::line::Line;
 
@@ -78,7 +78,7 @@ impl Scene {
         let usual = home.join(".local/state/isx/dev");
         let dir = args.dir.clone().unwrap_or(usual);
         let ca_pem = std::fs::read_to_string(dir.join("ca.pem"))?;
-        let config = isx::daemon::config::Config::load(&dir.join(&args.node).join("isxd.toml"))?;
+        let config = isx_daemon::config::Config::load(&dir.join(&args.node).join("isxd.toml"))?;
         Ok(Self {
             authority: Authority::load(&ca_pem, &read_key(&dir.join("ca.key"))?)?,
             address: config.listen,
@@ -158,17 +158,20 @@ fn get(key: &str) -> Request {
 }
 
 fn put(key: &str) -> Request {
-    Request::Write(Write {
-        service: "campaign".to_owned(),
-        key: key.to_owned(),
-        id: RequestId::random(),
-        condition: Condition::Always,
-        change: Change::Put(
-            br#"{"fill":"xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx"}"#
-                .as_slice()
-                .into(),
-        ),
-    })
+    Request::write(
+        Write {
+            service: "campaign".to_owned(),
+            key: key.to_owned(),
+            id: RequestId::random(),
+            condition: Condition::Always,
+            change: Change::Put(
+                br#"{"fill":"xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx"}"#
+                    .as_slice()
+                    .into(),
+            ),
+        },
+        None,
+    )
 }
 
 /// Runs the good client on a thread of its own for this time.

@@ -9,16 +9,16 @@ use clap::CommandFactory as _;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use isx::daemon::config::Config;
-use isx::daemon::error::RunError;
-use isx::daemon::inspect::{InspectError, Inspection, Tail};
-use isx::daemon::layout::{self, Account, act_as};
-use isx::daemon::shell::{EnrollError, Enrolment, Gateway, defer_huge_pages, enroll_with, preflight, stderr};
 use isx::protocol::member::check_listen;
 use isx::protocol::operator::SkippedEntry;
 use isx::protocol::settings::misspelt;
-use isx::security::files::Draft;
-use isx::security::sealed::{self, Secret};
+use isx_daemon::config::Config;
+use isx_daemon::error::RunError;
+use isx_daemon::inspect::{InspectError, Inspection, Tail};
+use isx_daemon::layout::{self, Account, act_as};
+use isx_daemon::shell::{EnrollError, Enrolment, Gateway, defer_huge_pages, enroll_with, preflight, stderr};
+use isx_security::files::Draft;
+use isx_security::sealed::{self, Secret};
 
 /// See Cargo.toml for why.
 #[global_allocator]
@@ -77,9 +77,6 @@ enum Command {
     PrintConfig {
         #[command(flatten)]
         file: ConfigFile,
-        /// Accepted for compatibility; has no effect
-        #[arg(long, hide = true)]
-        effective: bool,
     },
     /// Prepare the first start of a founding node that was configured by hand
     #[command(after_help = "\
@@ -139,7 +136,7 @@ Example:
 
 A node that discards the last record of its log waits for the other voters of its shards (`isxctl health \
 LOG_RECOVERING`). Use this command only if one of them will never return. Stop the node first, and start it \
-afterwards. Acknowledged writes that only the missing voter holds are lost. From feature level 3 on, the cluster \
+afterwards. Acknowledged writes that only the missing voter holds are lost. The cluster \
 then refuses that voter, so that `isxd inspect` can still export them. Replace it with `isxctl node replace`.")]
     AcceptLoss {
         #[command(flatten)]
@@ -205,9 +202,6 @@ struct ConfigFile {
 
 #[derive(Debug, Args)]
 struct Join {
-    /// Accepted for compatibility: the join token, or - for standard input
-    #[arg(hide = true, conflicts_with_all = ["token_file", "visible_token"])]
-    line: Option<String>,
     /// Read the join token from this file, or - for standard input
     #[arg(long, value_name = "FILE", default_value = "-", conflicts_with = "visible_token")]
     token_file: PathBuf,
@@ -298,7 +292,7 @@ fn run(command: Command) -> Result<(), RunError> {
             let mut config = load(&file.config)?;
             config.skip_entries.extend(skip_entry);
             defer_huge_pages(config.memory);
-            isx::daemon::run(config)
+            isx_daemon::run(config)
         }
         Command::CheckConfig { file, settings_only } => {
             let config = load(&file.config)?;
@@ -324,11 +318,11 @@ fn run(command: Command) -> Result<(), RunError> {
                 config.data_dir.display()
             ))
         }
-        Command::PrintConfig { file, effective: _ } => answer(&load(&file.config)?.print_effective().to_string()),
+        Command::PrintConfig { file } => answer(&load(&file.config)?.print_effective().to_string()),
         Command::InitData { file, never_started } => {
             let config = load(&file.config)?;
             act_as(Account::owner(&config.data_dir), || {
-                isx::daemon::init_data(&config, never_started)
+                isx_daemon::init_data(&config, never_started)
             })?;
             answer(&format!(
                 "{} may start for the first time with {}\nnext   isxd run --config {}\n",
@@ -339,7 +333,7 @@ fn run(command: Command) -> Result<(), RunError> {
         }
         Command::AcceptLoss { file, yes: _ } => {
             let config = load(&file.config)?;
-            let outcome = match act_as(Account::owner(&config.data_dir), || isx::daemon::accept_loss(&config))? {
+            let outcome = match act_as(Account::owner(&config.data_dir), || isx_daemon::accept_loss(&config))? {
                 true => {
                     "will vote with its log as it is. Keep the missing voter stopped: `isxctl health` reports when the cluster refuses it"
                 }
@@ -354,7 +348,7 @@ fn run(command: Command) -> Result<(), RunError> {
         Command::ForgetLane { lane, file, yes: _ } => {
             let config = load(&file.config)?;
             act_as(Account::owner(&config.data_dir), || {
-                isx::daemon::forget_lane(&config, lane)
+                isx_daemon::forget_lane(&config, lane)
             })?;
             answer(&format!(
                 "{} will start without the files of lane {lane}. A shard that has no majority without them stays unavailable, and \
@@ -378,13 +372,7 @@ fn run(command: Command) -> Result<(), RunError> {
         Command::GenerateDocs { dir } => generate_docs(&dir).map_err(|source| RunError::Write { path: dir, source }),
         Command::Inspect(wanted) => inspect(&wanted),
         Command::Join(join) => {
-            let argument = join.line.filter(|line| line != "-");
-            if argument.is_some() {
-                tell!(
-                    "warning: other users can see a join token in the process list; use --token-file or standard input"
-                );
-            }
-            let line = match argument.or(join.visible_token) {
+            let line = match join.visible_token {
                 Some(line) => line,
                 None => read_line(&join.token_file).map_err(|source| {
                     RunError::Enroll(EnrollError::ReadLine {
@@ -442,9 +430,6 @@ fn check_start(path: &Path, config: &Config) -> Result<(), RunError> {
 
 fn load(path: &Path) -> Result<Config, RunError> {
     let config = Config::load(path)?;
-    for warning in config.warnings() {
-        tell!("warning: {warning}");
-    }
     Ok(config)
 }
 
@@ -496,7 +481,7 @@ fn inspect(wanted: &Inspect) -> Result<(), RunError> {
 }
 
 fn read_secret(path: &Path) -> Result<Secret, String> {
-    let text = isx::security::files::read_credentials(path).map_err(|error| error.to_string())?;
+    let text = isx_security::files::read_credentials(path).map_err(|error| error.to_string())?;
     Secret::parse(&text).ok_or_else(|| Secret::FORM.to_owned())
 }
 
@@ -521,7 +506,7 @@ fn write_to<T>(
 /// The join line: a file's content, or what comes through standard input. A person at a terminal is asked for it.
 fn read_line(path: &Path) -> io::Result<String> {
     if path != Path::new("-") {
-        return isx::security::files::read_credentials(path);
+        return isx_security::files::read_credentials(path);
     }
     let mut input = io::stdin().lock();
     if input.is_terminal() {

@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use crate::calls::{WAIT_STEP, decode, inbox_query, reply_query};
+use crate::calls::{WAIT_STEP, decode, reply_query};
 use crate::{CallError, Client, Reply};
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CANCELLED, CallProgress, CallState, InboxQuery, InboxResponse, InboxWrite};
-use isx_protocol::request::{Request, Write};
+use isx_protocol::inbox::{CANCELLED, CallProgress, CallState, InboxWrite};
+use isx_protocol::request::Write;
 
 /// A call that was queued. Dropping the handle leaves the call as it is.
 #[derive(Clone)]
@@ -55,14 +56,14 @@ impl CallHandle {
         self.finish(state, wait.saturating_sub(began.elapsed())).await
     }
 
-    /// Cancels the call, so that no result of it is committed. Returns false if it already has another outcome. It needs feature level 3.
+    /// Cancels the call, so that no result of it is committed. Returns false if it already has another outcome.
     pub async fn cancel(&self) -> Result<bool, CallError> {
         let cancel = InboxWrite::Cancel { request: self.request };
         let write = Write {
             id: RequestId::random(),
             ..Write::new(&self.service, &self.key, cancel.into())
         };
-        match self.client.call_state(Request::Write(write)).await? {
+        match self.client.call_state(ask::call(write, None)).await? {
             CallState::Unknown => Err(CallError::NotFound(self.request)),
             state => Ok(matches!(state, CallState::Refused(reason) if reason == CANCELLED)),
         }
@@ -98,11 +99,8 @@ impl CallHandle {
     }
 
     async fn progress(&self) -> Option<CallProgress> {
-        let query = inbox_query(&self.service, &self.key, InboxQuery::Progress { request: self.request });
-        match self.client.ask_inbox(query, WAIT_STEP).await {
-            Ok(InboxResponse::Progress(progress)) => progress,
-            _ => None,
-        }
+        let progress = ask::progress(&self.service, &self.key, self.request);
+        self.client.request_within(progress, WAIT_STEP).await.ok()?
     }
 
     fn name(&self) -> (&str, &str, RequestId) {

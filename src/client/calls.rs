@@ -5,10 +5,11 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{CallHandle, Client, ClientError, PendingCall, unexpected};
+use crate::{CallHandle, Client, ClientError, PendingCall};
+use isx_protocol::ask::{self, Ask};
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite};
-use isx_protocol::request::{Condition, Request, Response, Write};
+use isx_protocol::inbox::{CallState, InboxWrite};
+use isx_protocol::request::{Condition, Write};
 use isx_protocol::timer::Timer;
 use isx_protocol::units::millis;
 
@@ -91,7 +92,7 @@ impl Call<'_> {
         Self { wait, ..self }
     }
 
-    /// Makes the cluster refuse the call if it has no outcome after this time. It needs feature level 3.
+    /// Makes the cluster refuse the call if it has no outcome after this time.
     pub fn deadline(self, deadline: Duration) -> Self {
         let deadline = Some(deadline);
         Self { deadline, ..self }
@@ -139,7 +140,7 @@ impl Call<'_> {
             condition: Condition::Always,
             change: call.into(),
         };
-        Ok(self.client.call_state(Request::write(write, self.client.trace)).await?)
+        Ok(self.client.call_state(ask::call(write, self.client.trace)).await?)
     }
 }
 
@@ -182,10 +183,7 @@ impl Client {
 
     /// An entity's timers, including those of its schema.
     pub async fn timers(&self, service: &str, key: &str) -> Result<Vec<ScheduledTimer>, ClientError> {
-        let request = inbox_query(service, key, InboxQuery::Show { limit: 0 });
-        let InboxResponse::View(view) = self.ask_inbox(request, self.timeout()).await? else {
-            return Err(unexpected("timers"));
-        };
+        let view = self.request(ask::inbox(service, key, 0)).await?;
         let timers = view.timers.into_iter().map(|view| ScheduledTimer {
             timer: view.timer,
             next: view.next_ms.map(instant),
@@ -215,29 +213,10 @@ impl Client {
         state
     }
 
-    pub(crate) async fn call_state(&self, request: Request) -> Result<CallState, ClientError> {
-        let wait = Duration::from_millis(request.wait_ms().into());
-        match self.ask_inbox(request, self.timeout().saturating_add(wait)).await? {
-            InboxResponse::Call(state) => Ok(state),
-            _ => Err(unexpected("call")),
-        }
+    pub(crate) async fn call_state(&self, ask: Ask<CallState>) -> Result<CallState, ClientError> {
+        let wait = Duration::from_millis(ask.request.wait_ms().into());
+        self.request_within(ask, self.timeout().saturating_add(wait)).await
     }
-
-    pub(crate) async fn ask_inbox(&self, request: Request, limit: Duration) -> Result<InboxResponse, ClientError> {
-        inbox_answer(self.request_within(request, limit).await?)
-    }
-}
-
-pub(crate) fn inbox_answer(response: Response) -> Result<InboxResponse, ClientError> {
-    match response {
-        Response::Inbox(answer) => Ok(*answer),
-        _ => Err(unexpected("inbox")),
-    }
-}
-
-pub(crate) fn inbox_query(service: &str, key: &str, query: InboxQuery) -> Request {
-    let (service, key) = (service.to_owned(), key.to_owned());
-    Request::Inbox { service, key, query }
 }
 
 pub(crate) fn encode_data(data: &impl Serialize) -> serde_json::Result<Vec<u8>> {
@@ -248,9 +227,9 @@ pub(crate) fn instant(wall_ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(wall_ms)
 }
 
-pub(crate) fn reply_query((service, key, request): (&str, &str, RequestId), wait: Duration) -> Request {
+pub(crate) fn reply_query((service, key, request): (&str, &str, RequestId), wait: Duration) -> Ask<CallState> {
     let wait_ms = wait.min(WAIT_STEP).as_micros().div_ceil(1_000) as u32;
-    inbox_query(service, key, InboxQuery::Reply { request, wait_ms })
+    ask::reply(service, key, request, wait_ms)
 }
 
 pub(crate) fn decode<R: DeserializeOwned>(request: RequestId, state: CallState) -> Result<Reply<R>, CallError> {

@@ -7,10 +7,11 @@ use tokio::time::{sleep, timeout};
 use super::sent::{Lookups, POLL_EVERY};
 use super::{Client, ClientError, Earlier, unexpected};
 use isx_protocol::activity::Body;
+use isx_protocol::ask;
 use isx_protocol::commit::{Commit, Committed};
 use isx_protocol::key::Position;
 use isx_protocol::outcome;
-use isx_protocol::request::{Change, Request, Response, Write, Written};
+use isx_protocol::request::{Change, Write, Written};
 use isx_protocol::reservation::{Reservation, Reservations};
 use isx_protocol::tentative::{Operation, Stage, Tentative};
 use isx_protocol::units::millis;
@@ -37,7 +38,7 @@ impl Client {
 
     /// Like [`Client::write`], with the document that a commit returns.
     pub async fn write_returning(&self, write: Write) -> Result<Committed, ClientError> {
-        committed(self.request(Request::write(write, self.trace)).await?)
+        self.request(ask::write(write, self.trace)).await
     }
 
     /// Like [`Client::repeat`], with the document that a commit returns.
@@ -46,11 +47,12 @@ impl Client {
         write: Write,
         first_sent: Option<SystemTime>,
     ) -> Result<Committed, ClientError> {
-        let request = Request::write(write, self.trace).with_chosen_id();
-        committed(
-            self.ask_after(request, Earlier::Sent(first_sent), self.timeout())
-                .await?,
+        self.ask_after(
+            ask::write(write, self.trace).with_chosen_id(),
+            Earlier::Sent(first_sent),
+            self.timeout(),
         )
+        .await
     }
 
     /// Sends a message from an existing entity. The arguments are those of [`Commit::send`].
@@ -142,13 +144,5 @@ impl Client {
         };
         let _ = timeout(limit, polling).await;
         latest
-    }
-}
-
-pub(super) fn committed(response: Response) -> Result<Committed, ClientError> {
-    match response {
-        Response::Written(written) => Ok(Committed::new(written, None)),
-        Response::Committed(committed) => Ok(*committed),
-        _ => Err(unexpected("write")),
     }
 }

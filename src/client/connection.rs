@@ -1,5 +1,4 @@
 //! One QUIC connection to one node: a writer task, a reader task, and the pipeline between them.
-use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +12,10 @@ use super::dialler::{Age, Dialler};
 use super::pipeline::Pipeline;
 use isx_protocol::codec;
 use isx_protocol::error::WireError;
-use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
+use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST, negotiate};
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::request::{Request, ResponseFrame};
+use isx_protocol::previous::Dialect;
+use isx_protocol::request::ResponseFrame;
 use isx_security::tls::{CLUSTER_NAME, node_name};
 
 /// How long a replaced connection waits for its last answers. A request that waits longer is sent to the
@@ -55,8 +55,6 @@ pub(super) struct Connection {
     pub(super) cluster: ClusterId,
     /// Its program and version.
     pub(super) software: String,
-    /// The highest feature level that it can decode.
-    level: u32,
     /// The address that was dialled.
     pub(super) address: String,
     /// Requests and answers.
@@ -141,7 +139,7 @@ impl Connection {
             node,
             software,
             feature_level,
-            ..
+            protocol,
         } = reply
         else {
             let HelloReply::Refused(error) = reply else {
@@ -149,6 +147,7 @@ impl Connection {
             };
             return Err(DialError::Refused(error));
         };
+        negotiate((protocol, protocol), feature_level, &software).map_err(DialError::Refused)?;
         if expected.is_some_and(|expected| expected != node.node) {
             return Err(DialError::Unreachable(format!(
                 "another node answers there: {}",
@@ -159,9 +158,8 @@ impl Connection {
             node: node.node,
             cluster,
             software,
-            level: feature_level,
             address: address.to_owned(),
-            pipeline: Pipeline::new(Instant::now()),
+            pipeline: Pipeline::new(Instant::now(), Dialect::of(protocol)),
             is_silent: AtomicBool::new(false),
             generation,
             age: Age::of(&quic),
@@ -191,14 +189,6 @@ impl Connection {
             if !self.pipeline.sweep(now).any || now >= until || self.is_over(now) {
                 return self.close("replaced by a newer connection to the node");
             }
-        }
-    }
-
-    /// The request in a form that this node can decode.
-    pub(super) fn adapt<'r>(&self, request: &'r Request) -> Result<Cow<'r, Request>, WireError> {
-        match request.level() <= self.level {
-            true => Ok(Cow::Borrowed(request)),
-            false => request.clone().for_level(self.level).map(Cow::Owned),
         }
     }
 
@@ -265,7 +255,7 @@ async fn read(connection: Arc<Connection>, mut stream: RecvStream, mut buffer: B
         for chunk in &mut chunks[..taken] {
             buffer.extend_from_slice(&std::mem::take(chunk));
         }
-        if let Err(error) = take_answers(&mut buffer, &mut answers) {
+        if let Err(error) = take_answers(&connection.pipeline.dialect, &mut buffer, &mut answers) {
             break format!("the node sent something that is no answer: {error}");
         }
         if connection.is_silent.load(Ordering::Relaxed) {
@@ -276,9 +266,13 @@ async fn read(connection: Arc<Connection>, mut stream: RecvStream, mut buffer: B
     connection.close(&reason(&connection.quic, &error));
 }
 
-fn take_answers(buffer: &mut BytesMut, answers: &mut Vec<ResponseFrame>) -> Result<(), codec::CodecError> {
+fn take_answers(
+    dialect: &Dialect,
+    buffer: &mut BytesMut,
+    answers: &mut Vec<ResponseFrame>,
+) -> Result<(), codec::CodecError> {
     while let Some(content) = codec::take_frame(buffer)? {
-        answers.push(codec::decode(&content)?);
+        answers.push(dialect.read_response(&content)?);
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! What the cluster keeps beside an entity's document: children, pools and messages. Aggregates come with [`Client::get`].
 use bytes::Bytes;
 
-use crate::{Client, ClientError, unexpected};
+use crate::{Client, ClientError};
 use isx_protocol::activity::ActivityView;
+use isx_protocol::ask;
 use isx_protocol::key::Position;
-use isx_protocol::request::{ACTIVITY_ITEMS_MAX, CHILDREN_PER_ANSWER, Child, Request, Response};
+use isx_protocol::request::{ACTIVITY_ITEMS_MAX, CHILDREN_PER_ANSWER, Child};
 use isx_protocol::tentative::{LEDGER_ITEMS_MAX, LedgerItem, LedgerPage, LedgerPool};
 
 impl Client {
@@ -12,15 +13,8 @@ impl Client {
     pub async fn children(&self, service: &str, key: &str, relation: &str) -> Result<Vec<Child>, ClientError> {
         let mut all: Vec<Child> = Vec::new();
         loop {
-            let request = Request::Children {
-                service: service.to_owned(),
-                key: key.to_owned(),
-                relation: relation.to_owned(),
-                after: all.last().map(|child| child.key.clone()).unwrap_or_default(),
-            };
-            let Response::Children(page) = self.request(request).await? else {
-                return Err(unexpected("children"));
-            };
+            let after = all.last().map_or("", |child| &child.key);
+            let page = self.request(ask::children(service, key, relation, after)).await?;
             let is_last = page.len() < CHILDREN_PER_ANSWER;
             all.extend(page);
             if is_last {
@@ -61,18 +55,7 @@ impl Client {
     ) -> Result<LedgerPage, ClientError> {
         let from = Position::new(service, key);
         let to = from.successor();
-        match self
-            .request(Request::Ledger {
-                from,
-                to,
-                resume,
-                limit,
-            })
-            .await?
-        {
-            Response::Ledger(page) => Ok(*page),
-            _ => Err(unexpected("ledger")),
-        }
+        self.request(ask::ledger(from, to, resume, limit)).await
     }
 
     /// One page of the entities that this one exchanges messages with, and its latest refusals. `after` is the `next` of the page before.
@@ -82,16 +65,7 @@ impl Client {
         key: &str,
         after: Option<Position>,
     ) -> Result<ActivityView, ClientError> {
-        let request = Request::Activities {
-            service: service.to_owned(),
-            key: key.to_owned(),
-            with: None,
-            after,
-            limit: ACTIVITY_ITEMS_MAX,
-        };
-        match self.request(request).await? {
-            Response::Activities(view) => Ok(*view),
-            _ => Err(unexpected("messages")),
-        }
+        self.request(ask::activities(service, key, None, after, ACTIVITY_ITEMS_MAX))
+            .await
     }
 }

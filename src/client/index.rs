@@ -5,13 +5,13 @@
 //! be behind is said beforehand: what was committed before [`Client::index_lag`] asked, and is not on its way then, is found.
 use std::sync::Arc;
 
-use super::{Client, ClientError, Query, unexpected};
+use super::{Client, ClientError, Query};
 use isx_protocol::activity::ActivityFilter;
+use isx_protocol::ask;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::Position;
 use isx_protocol::path::Path;
-use isx_protocol::request::{ACTIVITY_ITEMS_MAX, ListItem, Request, Response};
+use isx_protocol::request::{ACTIVITY_ITEMS_MAX, ListItem};
 use isx_protocol::schema::{Field, FieldType, Raw, Schema, index};
 
 /// Entities that have a value.
@@ -74,12 +74,7 @@ impl Client {
 
     /// A service's newest schema.
     pub async fn schema_of(&self, service: &str) -> Result<Option<Arc<Schema>>, ClientError> {
-        let request = Request::ShowSchemas {
-            service: Some(service.to_owned()),
-        };
-        let Response::Schemas(records) = self.request(request).await? else {
-            return Err(unexpected("schema show"));
-        };
+        let records = self.request(ask::schemas(Some(service))).await?;
         let newest = records.iter().max_by_key(|record| record.schema.version);
         let read = newest.map(|record| record.schema.parse()).transpose();
         let read = read.map_err(|error| ClientError::Refused(WireError::new(Code::BadSchema, error.to_string())))?;
@@ -116,32 +111,17 @@ impl Client {
         Ok(matches!(kind, Some(FieldType::String { .. } | FieldType::Enum(_))))
     }
 
-    /// Whether an index is still to be built: entities that are older than it may have no entry.
+    /// Whether the index may lack entities that are older than it.
     pub async fn is_unbuilt(&self, index: &str) -> Result<bool, ClientError> {
-        // Unlike a question to one node, this is retried after a lost connection or a new leader.
-        if let Some((service, _)) = index::parts(index) {
-            match self
-                .request(Request::ShowIndexes {
-                    service: service.to_owned(),
-                })
-                .await
-            {
-                Ok(Response::Indexes(state)) => return Ok(state.unbuilt.iter().any(|name| name == index)),
-                Err(ClientError::Refused(_)) => {}
-                other => return other.and(Err(unexpected("indexes"))),
-            }
-        }
-        // A level 1 node has only its map. Other nodes than the leader may not have heard of the index yet.
-        let leaders = self.cached_map().leaders;
-        let leader = leaders.iter().find(|(shard, ..)| *shard == DIRECTORY_SHARD);
-        let view = match leader {
-            Some((.., node)) => match self.ask(*node, Request::Map).await? {
-                Response::Map(view) => view,
-                _ => return Err(unexpected("map")),
-            },
-            None => self.map().await?,
+        let Some((service, _)) = index::parts(index) else {
+            return Ok(false);
         };
-        Ok(view.policy.unbuilt.contains(index))
+        Ok(self
+            .index_state(service)
+            .await?
+            .unbuilt
+            .iter()
+            .any(|name| name == index))
     }
 
     /// How far the index over a field is behind, from the messages that its entities have outstanding.
@@ -151,21 +131,14 @@ impl Client {
         let (mut after, mut lag) = (None, IndexLag::default());
         lag.is_unbuilt = self.is_unbuilt(&index).await?;
         for _ in 0..LAG_PAGES_MAX {
-            let request = Request::ListActivities {
-                from: from.clone(),
-                to: to.clone(),
-                after: after.take(),
-                filter: ActivityFilter::Pending,
-                limit: LAG_ITEMS,
-            };
-            let Response::ActivitiesListed {
-                items,
-                after: more,
-                next,
-            } = self.request(request).await?
-            else {
-                return Err(unexpected("activity list"));
-            };
+            let page = ask::list_activities(
+                from.clone(),
+                to.clone(),
+                after.take(),
+                ActivityFilter::Pending,
+                LAG_ITEMS,
+            );
+            let (items, more, next) = self.request(page).await?;
             for item in items.iter().filter(|item| item.to.parts().0 == index) {
                 lag.outstanding += item.sends.next - 1 - item.sends.acked;
                 let oldest = [lag.oldest_ms, item.sends.oldest_ms].into_iter().flatten().min();

@@ -47,7 +47,6 @@ mod probe;
 mod query;
 mod route;
 mod sent;
-mod split;
 mod transport;
 pub mod typed;
 mod watch;
@@ -83,6 +82,7 @@ use route::Earlier;
 pub use sent::Delivery;
 pub use watch::{Scope, VersionEvent, Watch, WatchEvent};
 
+use isx_protocol::ask::{self, Ask};
 use isx_protocol::change::{History, Version};
 use isx_protocol::client_record::RequestIds;
 use isx_protocol::error::WireError;
@@ -247,20 +247,13 @@ impl Client {
 
     /// Reads one entity; linearizable. `None`: there is no such entity.
     pub async fn get(&self, service: &str, key: &str) -> Result<Option<Entity>, ClientError> {
-        let request = Request::Get {
-            service: service.to_owned(),
-            key: key.to_owned(),
-        };
-        match self.request(request).await? {
-            Response::Entity(entity) => Ok(entity),
-            _ => Err(unexpected("get")),
-        }
+        self.request(ask::get(service, key)).await
     }
 
     /// Changes one entity. The write's id makes it safe to repeat, here or later. An id that was sent before belongs into
     /// [`Client::repeat`].
     pub async fn write(&self, write: Write) -> Result<Written, ClientError> {
-        written(self.request(Request::write(write, self.trace)).await?)
+        Ok(self.write_returning(write).await?.written)
     }
 
     /// Like [`Client::write`], for a write that was sent before, by whomever, and whose outcome is not known: a refusal that
@@ -292,7 +285,7 @@ impl Client {
 
     /// A dry run: returns the answer that the write would get now, and changes nothing.
     pub async fn try_write(&self, write: Write) -> Result<Written, ClientError> {
-        written(self.request(Request::TryWrite(write)).await?)
+        Ok(self.request(ask::try_write(write)).await?.written)
     }
 
     /// Creates an entity under a key of the cluster's choice.
@@ -330,11 +323,9 @@ impl Client {
             condition: Condition::Always,
             change,
         };
-        let request = Request::write(write, self.trace);
         let result = self
-            .ask_after(request, Earlier::Never, self.timeout())
-            .await
-            .and_then(commit::committed);
+            .ask_after(ask::write(write, self.trace), Earlier::Never, self.timeout())
+            .await;
         if !result.as_ref().is_err_and(ClientError::is_unknown) {
             asked.end();
         }
@@ -348,51 +339,27 @@ impl Client {
 
     /// What became of a write: `None` where it is not remembered, so that it can't be told from one that never arrived.
     pub async fn show_request(&self, service: &str, key: &str, id: RequestId) -> Result<Option<Written>, ClientError> {
-        let request = Request::ShowRequest {
-            service: service.to_owned(),
-            key: key.to_owned(),
-            id,
-        };
-        match self.request(request).await? {
-            Response::Request(written) => Ok(written),
-            _ => Err(unexpected("request show")),
-        }
+        self.request(ask::show_request(service, key, id)).await
     }
 
     /// How an entity's latest versions came to be, newest first; a deleted one's too. Empty: there never was one.
     pub async fn history(&self, service: &str, key: &str) -> Result<Vec<Version>, ClientError> {
-        let request = Request::History {
-            service: service.to_owned(),
-            key: key.to_owned(),
-        };
-        match self.request(request).await? {
-            Response::History(history) => Ok(history.versions),
-            _ => Err(unexpected("history")),
-        }
+        Ok(self.request(ask::history(service, key)).await?.versions)
     }
 
     /// The same, with the messages that the entity's rows still tell of.
     pub async fn history_with_messages(&self, service: &str, key: &str) -> Result<History, ClientError> {
-        let request = Request::History {
-            service: service.to_owned(),
-            key: key.to_owned(),
-        };
-        match self.request(request).await? {
-            Response::History(mut history) => {
-                let entity = isx_protocol::key::Position::new(service, key);
-                isx_protocol::outcome::verify_history(&mut sent::Lookups(self, sent::PATIENCE), &entity, &mut history)
-                    .await;
-                Ok(*history)
-            }
-            _ => Err(unexpected("history")),
-        }
+        let mut history = self.request(ask::history(service, key)).await?;
+        let entity = isx_protocol::key::Position::new(service, key);
+        isx_protocol::outcome::verify_history(&mut sent::Lookups(self, sent::PATIENCE), &entity, &mut history).await;
+        Ok(history)
     }
 
     /// Shards, leaders, nodes and services, as the node that answers knows them and earlier answers corrected them.
     pub async fn map(&self) -> Result<MapView, ClientError> {
-        let mut part = self.request(Request::Map).await?;
-        while let Response::Map(MapView { next: Some(from), .. }) = part {
-            part = self.request(Request::MapFrom { from }).await?;
+        let mut part = self.request(ask::map()).await?;
+        while let Some(from) = part.next {
+            part = self.request(ask::map_from(from)).await?;
         }
         Ok(self.cached_map())
     }
@@ -425,11 +392,7 @@ impl Client {
         for node in silent.clone() {
             let client = self.clone();
             asked.spawn(async move {
-                let status = match client.ask_until(node.id, &Request::Status, deadline).await {
-                    Ok(Response::Status(status)) => Ok(*status),
-                    Ok(_) => Err(unexpected("status")),
-                    Err(error) => Err(error),
-                };
+                let status = client.ask_one(node.id, ask::status(), deadline).await;
                 (node, status)
             });
         }
@@ -445,12 +408,16 @@ impl Client {
     }
 
     /// Asks one node and no other. It may still hand the request on.
-    pub async fn ask(&self, node: NodeId, request: Request) -> Result<Response, ClientError> {
-        let request = self.as_meant(request.with_chosen_id())?;
+    pub async fn ask<T>(&self, node: NodeId, ask: impl Into<Ask<T>>) -> Result<T, ClientError> {
+        self.ask_one(node, ask.into(), Instant::now() + self.timeout()).await
+    }
+
+    async fn ask_one<T>(&self, node: NodeId, ask: Ask<T>, deadline: Instant) -> Result<T, ClientError> {
+        let request = self.as_meant(ask.request.with_chosen_id())?;
         self.begins(&request);
-        let answer = self.ask_until(node, &request, Instant::now() + self.timeout()).await;
+        let answer = self.ask_until(node, &request, deadline).await;
         self.ends(&request, &answer);
-        answer
+        (ask.read)(answer?).ok_or_else(|| unexpected(request.call().name))
     }
 
     /// The request, or its dry run where nothing is to be changed. Every request of a caller passes here.
@@ -482,18 +449,18 @@ impl Client {
     }
 
     /// Sends a request to where it belongs and repeats it as far as that is safe. The answer is never an error.
-    pub async fn request(&self, request: Request) -> Result<Response, ClientError> {
-        self.request_within(request, self.timeout()).await
+    pub async fn request<T>(&self, ask: impl Into<Ask<T>>) -> Result<T, ClientError> {
+        self.request_within(ask, self.timeout()).await
     }
 
     /// Like [`Client::request`], with a time limit of its own.
-    pub async fn request_within(&self, request: Request, limit: Duration) -> Result<Response, ClientError> {
-        self.ask_after(request.with_chosen_id(), Earlier::Never, limit).await
+    pub async fn request_within<T>(&self, ask: impl Into<Ask<T>>, limit: Duration) -> Result<T, ClientError> {
+        self.ask_after(ask.into().with_chosen_id(), Earlier::Never, limit).await
     }
 
     /// Asks for something that may have been sent before.
-    async fn ask_after(&self, request: Request, earlier: Earlier, limit: Duration) -> Result<Response, ClientError> {
-        let request = self.as_meant(request)?;
+    async fn ask_after<T>(&self, ask: Ask<T>, earlier: Earlier, limit: Duration) -> Result<T, ClientError> {
+        let request = self.as_meant(ask.request)?;
         let Ok(_permit) = self.shared.permits.acquire().await else {
             unreachable!("the semaphore is never closed");
         };
@@ -501,7 +468,7 @@ impl Client {
         self.begins(&request);
         let answer = self.route(&request, earlier, limit).await;
         self.ends(&request, &answer);
-        answer
+        (ask.read)(answer?).ok_or_else(|| unexpected(request.call().name))
     }
 
     /// What the client itself did so far.
@@ -531,10 +498,6 @@ impl Client {
 /// An id that is never used has no effect.
 fn may_change_for_others(request: &Request) -> bool {
     request.may_change() && !matches!(request, Request::AllocateIds { .. })
-}
-
-fn written(response: Response) -> Result<Written, ClientError> {
-    Ok(commit::committed(response)?.written)
 }
 
 fn unexpected(asked: &'static str) -> ClientError {

@@ -8,10 +8,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use serde::Serialize;
 use tokio::sync::Notify;
 
-use isx_protocol::codec::{self, CodecError};
+use isx_protocol::codec::CodecError;
+use isx_protocol::previous::Dialect;
 use isx_protocol::request::{Request, ResponseFrame};
 
 /// Encoded requests waiting for the writer; a caller who finds more waits. Unit: bytes.
@@ -79,6 +79,7 @@ pub(super) struct Waits {
 /// One connection's requests. Shared by callers, writer, reader and watchdog.
 pub(super) struct Pipeline {
     inner: Mutex<Inner>,
+    pub(super) dialect: Dialect,
     /// Wakes the writer.
     pub(super) output: Notify,
     /// Wakes callers who found the output full.
@@ -114,18 +115,10 @@ enum SlotState {
     Done(Heard),
 }
 
-/// Mirrors [`isx_protocol::request::RequestFrame`] without owning the request: a request that is sent again is not
-/// copied. A test holds the two together.
-#[derive(Serialize)]
-struct FrameRef<'a> {
-    tag: u64,
-    timeout_ms: u32,
-    request: &'a Request,
-}
-
 impl Pipeline {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant, dialect: Dialect) -> Self {
         Self {
+            dialect,
             inner: Mutex::new(Inner {
                 out: BytesMut::new(),
                 writer_sleeps: false,
@@ -150,12 +143,11 @@ impl Pipeline {
             return Err(BeginError::Full);
         }
         let ticket = inner.reserve();
-        let frame = FrameRef {
-            tag: ticket.tag(),
-            timeout_ms: u32::try_from(deadline.saturating_duration_since(now).as_millis()).unwrap_or(u32::MAX),
-            request,
-        };
-        if let Err(error) = codec::encode_frame(&frame, &mut inner.out) {
+        let timeout_ms = u32::try_from(deadline.saturating_duration_since(now).as_millis()).unwrap_or(u32::MAX);
+        if let Err(error) = self
+            .dialect
+            .write_request(ticket.tag(), timeout_ms, request, &mut inner.out)
+        {
             inner.free.push(ticket.index);
             return Err(BeginError::Codec(error));
         }
@@ -398,7 +390,8 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isx_protocol::request::{RequestFrame, Response};
+    use isx_protocol::codec;
+    use isx_protocol::request::{ChangeContent, RequestFrame, Response};
 
     fn answer(tag: u64) -> ResponseFrame {
         ResponseFrame {
@@ -431,7 +424,7 @@ mod tests {
     fn requests_leave_together_and_answers_find_their_callers_in_any_order() {
         let now = Instant::now();
         let deadline = now + Duration::from_millis(1500);
-        let pipeline = Pipeline::new(now);
+        let pipeline = Pipeline::new(now, Dialect::default());
         let tickets: Vec<Ticket> = ["a", "b", "c"]
             .iter()
             .map(|key| pipeline.begin(now, deadline, &get(key)).expect("room"))
@@ -454,11 +447,11 @@ mod tests {
     #[test]
     fn a_node_that_waits_for_changes_is_not_silent_before_its_time() {
         let now = Instant::now();
-        let pipeline = Pipeline::new(now);
+        let pipeline = Pipeline::new(now, Dialect::default());
         let request = Request::Changes {
             ranges: Vec::new(),
             limit: 1,
-            documents: false,
+            content: ChangeContent::Keys,
             wait_ms: 2_000,
         };
         let deadline = now + Duration::from_secs(9);
@@ -476,7 +469,7 @@ mod tests {
     fn a_late_answer_never_reaches_the_next_user_of_its_slot() {
         let now = Instant::now();
         let deadline = now + Duration::from_secs(1);
-        let pipeline = Pipeline::new(now);
+        let pipeline = Pipeline::new(now, Dialect::default());
         let first = pipeline.begin(now, deadline, &get("a")).expect("room");
         pipeline.give_up(first);
         let second = pipeline.begin(now, deadline, &get("b")).expect("room");
@@ -498,7 +491,7 @@ mod tests {
     fn a_silent_node_is_noticed_and_a_lost_one_ends_every_wait() {
         let now = Instant::now();
         let later = now + Duration::from_millis(250);
-        let pipeline = Pipeline::new(now - Duration::from_secs(60));
+        let pipeline = Pipeline::new(now - Duration::from_secs(60), Dialect::default());
         assert_eq!(
             pipeline.sweep(now),
             Waits::default(),

@@ -72,10 +72,9 @@ impl Driver<'_> {
     /// Queues an attempt. Returns an input if it did not leave.
     fn send(&mut self, connection: Arc<Connection>, attempt: u32, cause: Cause) -> Result<Option<Input>, ClientError> {
         let shared = &self.client.shared;
-        let request = connection.adapt(self.request)?;
         match connection
             .pipeline
-            .begin(Instant::now(), self.began + self.limit, &request)
+            .begin(Instant::now(), self.began + self.limit, self.request)
         {
             Ok(ticket) => {
                 shared.watch_over();
@@ -254,8 +253,7 @@ impl Client {
                 last,
             },
         };
-        let adapted = connection.adapt(request)?;
-        let ticket = match connection.pipeline.begin(started, deadline, &adapted) {
+        let ticket = match connection.pipeline.begin(started, deadline, request) {
             Ok(ticket) => ticket,
             Err(BeginError::Codec(error)) => return Err(error.into()),
             Err(BeginError::Full) => return Err(failed(format!("{name} does not take requests fast enough"))),
@@ -306,14 +304,14 @@ fn clock(monotonic: Duration) -> Clock {
 /// The error of a request that may have been done.
 fn unknown(request: &Request, last: String) -> ClientError {
     match request {
-        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
-            ClientError::Unknown {
-                id: write.id,
-                service: write.service.clone(),
-                key: write.entity_key(),
-                last,
-            }
-        }
+        Request::Write {
+            write, dry_run: false, ..
+        } => ClientError::Unknown {
+            id: write.id,
+            service: write.service.clone(),
+            key: write.entity_key(),
+            last,
+        },
         other => ClientError::Undecided {
             what: other.call().name,
             id: other.id(),

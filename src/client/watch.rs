@@ -17,7 +17,7 @@ use isx_protocol::change::{
 use isx_protocol::error::{Class, Code};
 use isx_protocol::history::VersionChange;
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::request::Request;
+use isx_protocol::request::{ChangeContent, Request};
 
 /// A question for changes waits for this long at a shard, then it is asked again.
 const WAIT: Duration = Duration::from_secs(25);
@@ -323,14 +323,15 @@ impl Watch {
         // A question has a limited number of ranges. Changes in the others must not wait behind it.
         let is_whole = ranges.last().is_none_or(|last| last.range.end >= part.end);
         let (limit, wait_ms) = (changes, if is_whole { wait.as_millis() as u32 } else { 0 });
-        let request = match self.versions {
-            true => Request::Versions { ranges, limit, wait_ms },
-            false => Request::Changes {
-                ranges,
-                limit,
-                documents: self.documents,
-                wait_ms,
-            },
+        let content = match self.versions {
+            true => ChangeContent::Versions,
+            false => ChangeContent::with_documents(self.documents),
+        };
+        let request = Request::Changes {
+            ranges,
+            limit,
+            content,
+            wait_ms,
         };
         self.next_poll += 1;
         let (number, client) = (self.next_poll, self.client.clone());

@@ -26,7 +26,7 @@ use crate::exit;
 use crate::files::is_one_file;
 use isx_client::context::{Context, Contexts};
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::settings::{daemon_keys, variable};
+use isx_protocol::settings::{DAEMON_KEYS, variable};
 use isx_security::ca;
 
 mod faults;
@@ -212,21 +212,10 @@ pub fn default_directory(variable: impl Fn(&str) -> Option<String>) -> PathBuf {
 }
 
 /// Writes a context into the contexts file and makes it current.
-pub fn use_context(name: &str, mut context: Context) -> Result<PathBuf, DevError> {
+pub fn use_context(name: &str, context: Context) -> Result<PathBuf, DevError> {
     let path = Contexts::path(|variable| std::env::var(variable).ok())?;
     let is_other = known_context(name)?.is_none_or(|known| known.cluster != context.cluster);
     Contexts::update(&path, |contexts| {
-        // Programs of release be0e491 may share the file, and can only use endpoints without a node id.
-        let known = contexts.contexts.get(name).map_or(&[][..], |known| &known.endpoints);
-        for address in known {
-            if context
-                .endpoints
-                .iter()
-                .any(|new| new.ends_with(&format!("@{address}")))
-            {
-                context.endpoints.push(address.clone());
-            }
-        }
         contexts.contexts.insert(name.to_owned(), context);
         contexts.current = Some(name.to_owned());
     })?;
@@ -384,7 +373,7 @@ pub(crate) fn daemon() -> Result<Command, DevError> {
             .iter()
             .any(|section| key.starts_with(section))
     };
-    for key in daemon_keys().filter(of_one_node) {
+    for key in DAEMON_KEYS.iter().filter(of_one_node) {
         command.env_remove(variable(key));
     }
     Ok(command)

@@ -1,10 +1,6 @@
 //! Exit codes.
 use isx_protocol::error::{Class, Code};
 
-#[doc(hidden)]
-#[deprecated(note = "use `error::CtlError`")]
-pub type CtlError = crate::error::CtlError;
-
 /// Done, or nothing to do.
 pub const OK: u8 = 0;
 /// Unexpected error.

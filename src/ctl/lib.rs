@@ -32,8 +32,6 @@ use clap::ColorChoice;
 
 use args::Danger;
 pub use command::Cli;
-#[doc(hidden)]
-pub use command::aliases;
 use command::topics;
 use environment::{Ended, Environment};
 use error::{Committed, CtlError};

@@ -27,6 +27,7 @@ use crate::render::text::{span, timestamp};
 use crate::roll_call;
 use isx_client::{Client, ClientError};
 use isx_health::{ServiceError, Survey};
+use isx_protocol::ask;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::op::Intent;
@@ -128,12 +129,8 @@ impl Cluster {
         if self.leads_directory().is_none() {
             return Vec::new();
         }
-        let failure = match client
-            .request_within(Request::ShowSchemas { service: None }, self.patience(env))
-            .await
-        {
-            Ok(Response::Schemas(records)) => return records.into_iter().map(|record| record.schema).collect(),
-            Ok(_) => unexpected().message,
+        let failure = match client.request_within(ask::schemas(None), self.patience(env)).await {
+            Ok(records) => return records.into_iter().map(|record| record.schema).collect(),
             Err(error) => why(error),
         };
         env.say(&format!("the schemas were not checked: {failure}"));
@@ -374,18 +371,9 @@ pub(crate) async fn confirmed_amounts(
 ) -> Result<BTreeMap<String, i64>, ClientError> {
     let from = Position::new(service, key);
     // The first page has all pools of the entity.
-    let request = Request::Ledger {
-        to: from.successor(),
-        from,
-        resume: Default::default(),
-        limit: 1,
-    };
-    let Response::Ledger(page) = client.request(request).await? else {
-        return Err(ClientError::Unexpected {
-            node: "a node".to_owned(),
-            asked: "ledger",
-        });
-    };
+    let page = client
+        .request(ask::ledger(from.clone(), from.successor(), Default::default(), 1))
+        .await?;
     Ok(page
         .pools
         .into_iter()

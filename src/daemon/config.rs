@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use isx_core::memory::Memory;
 use isx_core::node::ServiceConfig;
 use isx_protocol::id::{ClusterId, NodeId, base32};
 use isx_protocol::key::{Position, check_entity_key, check_service};
@@ -21,6 +20,7 @@ use isx_protocol::shard_map::{Membership, NodeInfo, usual_copies};
 use isx_protocol::spelling::nearest_field;
 use isx_protocol::units::{SpanRange, parse_size};
 use isx_security::lives::{LIFE, Lives};
+use isx_state::memory::Memory;
 
 mod file;
 mod http;
@@ -38,10 +38,6 @@ use rules::Rules;
 
 use file::{Raw, RawNode, RawService};
 use resolver::Resolver;
-
-#[doc(hidden)]
-#[deprecated(note = "use `protocol::member::PORT`")]
-pub const PORT: u16 = member::PORT;
 
 /// The checked configuration of one node.
 #[derive(Debug, Clone)]
@@ -82,6 +78,12 @@ pub struct Config {
     pub io_threads: usize,
     /// The memory for its data; `None` for a share of the machine. Unit: bytes.
     pub memory: Option<u64>,
+    /// The number of lanes; `None` for `auto`.
+    pub lanes: Option<u32>,
+    /// Whether the node may start with lanes beyond its count that still hold replicas.
+    pub drains_lanes: bool,
+    /// Whether leaders on this node answer reads under a lease, instead of asking a majority each time.
+    pub uses_leases: bool,
     /// Largest datagram to try for. Unit: bytes.
     pub mtu_max: u16,
     /// A connection that is silent for this long is gone.
@@ -92,6 +94,10 @@ pub struct Config {
     pub http: Option<SocketAddr>,
     /// Where it listens without TLS.
     pub http_plain: Option<PlainHttp>,
+    /// The operator's certificate chain and key for the gateway.
+    pub gateway_files: Option<[PathBuf; 2]>,
+    /// How long the gateway keeps a connection that has no request.
+    pub http_idle_timeout: Duration,
     /// The collector for traces.
     pub otlp: Option<SocketAddr>,
     /// Whether requests are counted and timed by service and outcome.
@@ -108,19 +114,6 @@ pub struct Config {
     pub services: Vec<ServiceConfig>,
     /// Each setting, its value and where it came from, in the order of the file.
     pub effective: Vec<Effective>,
-}
-
-/// [`Config`] can get no new field, so this setting is read from [`Config::effective`].
-const LEASES: &str = "runtime.leases";
-
-impl Config {
-    /// Whether leaders on this node answer reads under a lease, instead of asking a majority each time.
-    pub fn uses_leases(&self) -> bool {
-        !self
-            .effective
-            .iter()
-            .any(|setting| setting.key == LEASES && setting.value == "false")
-    }
 }
 
 /// What log lines look like.
@@ -212,11 +205,6 @@ fn origin(source: &Source) -> String {
 }
 
 impl Config {
-    /// Describes the settings that are accepted for compatibility, but not followed exactly.
-    pub fn warnings(&self) -> Vec<String> {
-        Vec::from_iter(log_filter::warning(&self.log_level))
-    }
-
     /// Reads and checks a file, with the overrides of this process' environment.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         const BYTES_MAX: usize = 4 << 20;
@@ -273,7 +261,8 @@ impl Config {
         let log_level = r.optional("log.level", raw.log.level, "info".to_owned())?;
         log_filter(&log_level).map_err(|why| r.wrong("log.level", why))?;
         let io_threads = r.number("runtime.io_threads", raw.runtime.io_threads, 0, 0..=64)?;
-        let lanes = lanes::resolve(&mut r, raw.runtime.lanes, raw.runtime.drain_lanes)?;
+        let lanes = lanes::resolve(&mut r, raw.runtime.lanes)?;
+        let drains_lanes = r.switch("runtime.drain_lanes", raw.runtime.drain_lanes, false)? || lanes.is_none();
         let memory = raw.runtime.memory.map(|quantity| quantity.0);
         let memory = r.optional("runtime.memory", memory, "auto".to_owned())?;
         let memory = r.checked("runtime.memory", memory_bytes(&memory, lanes))?;
@@ -283,7 +272,7 @@ impl Config {
             Duration::from_secs(30),
             STOP_TIMEOUT,
         )?;
-        r.switch(LEASES, raw.runtime.leases, true)?;
+        let uses_leases = r.switch("runtime.leases", raw.runtime.leases, true)?;
         let mtu_default = if listen.ip().is_loopback() {
             MTU_LOOPBACK
         } else {
@@ -309,10 +298,10 @@ impl Config {
         };
         let http_plain = r.optional("http.plain", raw.http.plain, String::new())?;
         let http_plain = r.checked("http.plain", PlainHttp::parse(&http_plain))?;
-        http::gateway_files(&mut r, base, [raw.http.certificate, raw.http.key])?;
-        http::idle_timeout(&mut r, raw.http.idle_timeout_s)?;
+        let gateway_files = http::gateway_files(&mut r, base, [raw.http.certificate, raw.http.key])?;
+        let http_idle_timeout = http::idle_timeout(&mut r, raw.http.idle_timeout_s)?;
         let otlp = r.optional("telemetry.otlp", raw.telemetry.otlp, String::new())?;
-        let otlp = r.checked("telemetry.otlp", http::collector(&otlp))?;
+        let otlp = r.checked("telemetry.otlp", http::loopback(&otlp))?;
         let request_metrics = r.switch("telemetry.request_metrics", raw.telemetry.request_metrics, true)?;
         let sampling = r.switch("telemetry.sampling", raw.telemetry.sampling, true)?;
         let faults = r.optional("dev.faults", raw.dev.faults, String::new())?;
@@ -358,11 +347,16 @@ impl Config {
             log_level,
             io_threads: io_threads as usize,
             memory,
+            lanes,
+            drains_lanes,
+            uses_leases,
             mtu_max: mtu_max as u16,
             idle_timeout,
             stop_timeout,
             http,
             http_plain,
+            gateway_files,
+            http_idle_timeout,
             otlp,
             request_metrics,
             sampling: sampling && request_metrics,
@@ -563,7 +557,7 @@ const MTU_LOOPBACK: u16 = 8192;
 /// Shards of one service at the beginning. All first shards together are one entry of the directory's log.
 const PRESPLIT_MAX: u32 = 8_192;
 /// Shards of all services at the beginning.
-const FIRST_SHARDS_MAX: usize = isx_core::limits::FOUNDING_SHARDS_MAX;
+const FIRST_SHARDS_MAX: usize = isx_state::limits::FOUNDING_SHARDS_MAX;
 
 #[cfg(test)]
 mod tests {

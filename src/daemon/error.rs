@@ -5,9 +5,9 @@ use super::config::ConfigError;
 use super::inspect::InspectError;
 use super::lane_files;
 use super::shell::{EnrollError, StartError, StopReason};
-use isx_core::state::StateError;
 use isx_protocol::error::Code;
 use isx_security::ca::FileError;
+use isx_state::rows::StateError;
 use isx_store::OpenError;
 
 /// Exit codes of `isxd`. A unit restarts after all of them but those that no restart can heal:

@@ -15,18 +15,19 @@ use serde::Serialize;
 
 use super::config::Config;
 use super::lane_files::{self, LaneFiles, LaneState};
-use isx_core::entity::machine;
-use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX};
-use isx_core::memory::Memory;
-use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
+use isx_core::node::{Hibernation, Node, NodeConfig};
 use isx_core::replica::Replica;
-use isx_core::state::{State as _, StateError, StoreIdentity};
-use isx_core::time::{Clock, Span, Time};
 use isx_protocol::export::export_line;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::{self, KeyRange, Position, RowKind};
 use isx_protocol::request::Entity;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::entity::write::machine;
+use isx_state::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX};
+use isx_state::memory::Memory;
+use isx_state::rows::{State as _, StateError};
+use isx_state::stored::StoreIdentity;
+use isx_state::time::{Clock, Span, Time};
 use isx_store::{OpenError, Store};
 
 /// Why a data directory could not be read.
@@ -467,7 +468,7 @@ fn config(identity: &StoreIdentity, founding: Option<&Config>) -> NodeConfig {
         conducts: false,
         requests_max: PENDING_REQUESTS_MAX,
         memory: Memory::USUAL,
-        turn_bytes: isx_core::limits::TURN_BYTES_MAX,
+        turn_bytes: isx_state::limits::TURN_BYTES_MAX,
         log_tail_entries: LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: Span::secs(1 << 20),
         hibernation: Hibernation::USUAL,
@@ -477,7 +478,6 @@ fn config(identity: &StoreIdentity, founding: Option<&Config>) -> NodeConfig {
         verify_every: Span::secs(1 << 20),
         scrub_every: Span::secs(1 << 20),
         skips: Default::default(),
-        planted: Planted::default(),
     }
 }
 

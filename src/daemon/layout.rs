@@ -12,7 +12,7 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use crate::config::Config;
 use crate::error::RunError;
-use isx_security::first_start::{Found, consume_mark, find_mark};
+use isx_durable::first_start::{Found, consume_mark, find_mark};
 use isx_security::joining::{CONFIG, DATA_DIR, FounderFiles, JoinFilesError};
 
 /// The state directory of `isxd.service`. `isxd@NAME.service` has `NAME` below it.
@@ -190,7 +190,7 @@ pub fn install(folder: &Path, dir: &Path) -> Result<Config, RunError> {
     let named = [config.ca.clone(), config.certificate.clone(), config.key.clone()]
         .into_iter()
         .chain(config.ca_key.clone());
-    let named = Vec::from_iter(named.chain(config.gateway_files().into_iter().flatten()));
+    let named = Vec::from_iter(named.chain(config.gateway_files.iter().flatten().cloned()));
     let files =
         FounderFiles::read(folder, named.iter().filter_map(|path| path.strip_prefix(folder).ok())).map_err(failed)?;
     act_as(Account::prepare(dir)?, || files.install(dir)).map_err(failed)?;

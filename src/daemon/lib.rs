@@ -7,7 +7,7 @@ mod lane_files;
 pub mod layout;
 mod metrics;
 pub mod shell;
-use isx_security::first_start::write_mark;
+use isx_durable::first_start::write_mark;
 
 use self::config::{Config, ConfigError, LogFormat, Source};
 use self::error::{RunError, exit};
@@ -39,7 +39,7 @@ fn start_logging(format: LogFormat, level: &str, data_dir: std::path::PathBuf) {
             return;
         }
         tracing::error!("isx broke a promise of its own: {panic}; please report this");
-        if isx_core::integrity::is_guarded() {
+        if isx_state::apply::is_guarded() {
             // It happened while an entry was applied: that copy of its shard stops, the node's others go on.
             return;
         }
@@ -73,7 +73,7 @@ pub fn init_data(config: &Config, never_started: bool) -> Result<(), RunError> {
         return Err(refused("it is no directory".to_owned()));
     }
     let is_other = |entry: &std::fs::DirEntry| {
-        entry.file_name() != isx_security::first_start::MARK && entry.file_name() != "lost+found"
+        entry.file_name() != isx_durable::first_start::MARK && entry.file_name() != "lost+found"
     };
     let found = std::fs::read_dir(&config.data_dir).map(|entries| entries.flatten().find(is_other));
     if let Ok(Some(found)) = found {

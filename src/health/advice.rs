@@ -63,7 +63,7 @@ pub const CODES: [(&str, &str); 68] = [
     (
         "LOSS_ACCEPTED",
         "An operator ran `isxd accept-loss`, so the named shards may lack their latest acknowledged writes. The cluster refuses the \
-         voters that were missing, unless it is below feature level 3 or another shard needs them for its majority. Export their \
+         voters that were missing, unless another shard needs them for its majority. Export their \
          entities with `isxd inspect --export SERVICE --assume-committed`, and write again what the cluster lacks. Then run `isxctl \
          node replace OLD --with NEW`. The finding ends when those voters have left and the node has run for an hour.",
     ),

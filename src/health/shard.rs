@@ -3,7 +3,6 @@ use std::collections::BTreeMap;
 
 use super::Survey;
 use super::amount::Part;
-use isx_protocol::ShardCounters;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inspection::DATA_DELETED;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
@@ -162,12 +161,6 @@ impl Survey {
         voters().filter(is_there).count() > voters().count() / 2
     }
 
-    /// The node must have answered.
-    pub fn counters_of(&self, node: NodeId) -> &ShardCounters {
-        let index = |(&node, status)| (node, ShardCounters::of(status));
-        &self.counters.get_or_init(|| self.answered.iter().map(index).collect())[&node]
-    }
-
     /// Whether a node has answered that its data files were deleted or moved.
     pub fn has_lost_files(&self, node: NodeId) -> bool {
         let mut findings = self.answered.get(&node).into_iter().flat_map(|status| &status.findings);
@@ -194,7 +187,7 @@ impl Survey {
 
     /// The map names no lanes, so this is any replica that a node with a lost lane lacks.
     pub fn is_in_lost_lane(&self, node: NodeId, shard: ShardId) -> bool {
-        matches!(said(self.answered.get(&node), shard), Said::Absent) && self.counters_of(node).has_lost_lane()
+        matches!(said(self.answered.get(&node), shard), Said::Absent) && self.answered[&node].has_lost_lane()
     }
 
     pub fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
@@ -249,11 +242,9 @@ impl Survey {
             absent,
             untold,
             furthest: furthest.map(|(_, status)| status),
-            is_estimate: leader
-                .or(furthest)
-                .is_some_and(|(node, status)| self.counters_of(node).is_estimate(status)),
+            is_estimate: leader.or(furthest).is_some_and(|(_, status)| status.is_estimate),
             takes_stale: self.takes_stale,
-            deleted: leader.and_then(|(node, _)| self.counters_of(node).deleted(shard.id)),
+            deleted: leader.map(|(_, status)| status.deleted),
             is_closing: is_closing(shard.range.service()),
             lag: leader.map(|(_, leader)| lag(&all, leader)),
             leaderless_ms: leaderless_ms.filter(|_| leader.is_none()),

@@ -1,6 +1,5 @@
 //! The answers of a cluster's nodes at one time, and what follows from them.
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
 
 use crate::{Amount, Services, ShardHealth};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
@@ -19,8 +18,6 @@ pub struct Survey {
     /// Members, and hosts that wait to be let in.
     pub nodes: Vec<NodeInfo>,
     pub answered: BTreeMap<NodeId, NodeStatus>,
-    /// An index over `answered`, made at its first use.
-    pub counters: OnceLock<BTreeMap<NodeId, isx_protocol::ShardCounters>>,
     /// Members that did not answer, with the reason.
     pub silent: BTreeMap<NodeId, String>,
     /// Members that answered only through a peer.
@@ -117,7 +114,6 @@ impl Default for Survey {
         Self {
             nodes: Default::default(),
             answered: Default::default(),
-            counters: Default::default(),
             silent: Default::default(),
             relayed: Default::default(),
             ports: Default::default(),
@@ -164,11 +160,10 @@ impl Survey {
     pub fn messages(&self) -> Messages {
         let is_led = self.shards.values().all(|shard| self.health_of(shard).leader.is_some());
         let counted = |name: &str| {
-            let of = move |status: &NodeStatus| {
-                let mut counters = status.counters.iter();
-                counters.find(|(known, _)| known == name).map_or(0, |(_, n)| *n)
-            };
-            self.answered.values().map(of).collect::<Vec<u64>>()
+            self.answered
+                .values()
+                .map(|status| status.counter(name))
+                .collect::<Vec<u64>>()
         };
         let amount = |n: u64, is_whole: bool| match is_whole {
             true => Amount::Exactly(n),
@@ -230,7 +225,7 @@ impl Survey {
 
     /// The feature levels of the nodes that answered.
     pub fn levels(&self) -> impl Iterator<Item = NodeLevels> {
-        self.answered.values().map(NodeLevels::of)
+        self.answered.values().map(|status| status.levels)
     }
 
     /// Members that should answer and do not, with the reason. One that has only just been let in need not run yet.
@@ -258,7 +253,13 @@ impl Survey {
     /// Everything that the nodes have observed, with the node that reports it.
     pub fn observations(&self) -> impl Iterator<Item = (NodeId, Observation)> {
         let statuses = self.answered.iter();
-        statuses.flat_map(|(&node, status)| Observation::all_of(status).map(move |observation| (node, observation)))
+        statuses.flat_map(|(&node, status)| {
+            status
+                .observations
+                .iter()
+                .cloned()
+                .map(move |observation| (node, observation))
+        })
     }
 
     /// Everything that waits, with the node that reports it.

@@ -2,7 +2,7 @@
 //!
 //! Frames are length-prefixed [postcard](https://docs.rs/postcard) values (`codec`). A connection starts with a
 //! [`hello::Hello`] that settles the protocol version and checks the cluster; after it a client sends
-//! [`request::Request`]s and a node sends batches of `message::Message`s. New enum variants are only ever appended.
+//! [`request::Request`]s and a node sends batches of `message::Message`s. [`previous`] translates for the previous release.
 mod access;
 mod cluster;
 mod encoding;
@@ -12,6 +12,7 @@ pub mod id;
 #[doc(hidden)]
 pub mod legacy;
 mod monitoring;
+pub mod previous;
 pub mod query;
 mod rpc;
 pub mod schema;
@@ -32,7 +33,7 @@ use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]
 #[doc(hidden)]
 pub use self::encoding::raft_codec;
-pub use self::encoding::{codec, decode, sample, text, walk};
+pub use self::encoding::{codec, decode, form, sample, text, walk};
 #[doc(hidden)]
 pub use self::entity::grammar;
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
@@ -40,10 +41,8 @@ pub use self::entity::{commit, generation, history, outcome, path, predicate, re
 use self::entity::{scan, write};
 #[doc(hidden)]
 pub use self::monitoring::observation;
-#[doc(hidden)]
-pub use self::monitoring::shard_counters::ShardCounters;
 use self::monitoring::status;
-pub use self::monitoring::{events, inspection, trace, verify, waits};
+pub use self::monitoring::{events, inspection, timeline, trace, verify, waits};
+pub use self::rpc::{ask, calls, client_record, endpoint, hello, message, request, stranger, target};
 #[doc(hidden)]
-pub use self::rpc::{backup, inbox, journal, liveness, recovery, standby, v1, workflow};
-pub use self::rpc::{calls, client_record, endpoint, hello, message, request, stranger, target, trial};
+pub use self::rpc::{backup, inbox, journal, liveness, recovery, standby, workflow};

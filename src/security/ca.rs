@@ -25,10 +25,6 @@ use crate::files::read_credentials;
 use isx_protocol::id::{KeyHash, NodeId, base32};
 use isx_protocol::message::Role;
 
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::aliases::{Approval, CLIENT_VALIDITY, CLOCK_TOLERANCE, NODE_VALIDITY, TOKEN_TTL_MAX, TokenError};
-
 /// How long an authority is valid: much longer than anything it signs, so that the two never expire together.
 pub const AUTHORITY_VALIDITY: Duration = days(30 * 365);
 /// Longest name of a client. Unit: bytes.
@@ -209,7 +205,7 @@ impl Authority {
         self.issue_node_at(node, name, &[])
     }
 
-    /// The same, with those of the hosts that the CA may name. Nodes below feature level 2 refuse a peer whose certificate has a host name.
+    /// The same, with those of the hosts that the CA may name.
     pub fn issue_node_at(&self, node: NodeId, name: &str, hosts: &[String]) -> Result<Identity, CaError> {
         let key = generate_key()?;
         let certificate = self.sign_node(&key, node, name, hosts)?;

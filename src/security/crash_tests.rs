@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 use crate::ca::{Authority, certificate_request_for, read_key, replace_certificate};
 use crate::durable::Step;
 use crate::durable::crash::{Disk, Window};
-use crate::first_start::{Found, find_mark};
 use crate::joining::{JoinFilesError, Joining, NodeFiles};
 use crate::tls::server_config;
+use isx_durable::first_start::{Found, find_mark};
 use isx_protocol::id::{ClusterId, NodeId};
 
 const CLUSTER: ClusterId = ClusterId(7);

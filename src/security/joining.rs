@@ -15,8 +15,8 @@ use super::ca::{
     CaError, CertificateRequest, FileError, Pin, certificate_request, certificate_request_for, read_key, request_key,
 };
 use super::durable;
-use super::first_start::{MARK, write_mark};
 use super::tls::facts;
+use isx_durable::first_start::{MARK, write_mark};
 use isx_protocol::id::{ClusterId, NodeId};
 
 /// The configuration file of a node that joins.

@@ -4,8 +4,6 @@
 //! be shown by both ends of a connection; a client's names its holder and role (`ada.admin.isx.internal`) and may only
 //! be shown by the dialling end. rustls verifies the chain before a byte of a request is read, `tls` then reads the
 //! name. There is no other way to authenticate: no passwords, no plaintext mode.
-#[doc(hidden)]
-mod aliases;
 pub mod bundle;
 pub mod ca;
 mod certificate;
@@ -13,7 +11,6 @@ pub mod constraints;
 #[cfg(test)]
 mod crash_tests;
 pub mod files;
-pub mod first_start;
 pub mod gateway;
 pub mod joining;
 pub mod lives;

@@ -405,12 +405,6 @@ pub(crate) fn unusable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `facts`")]
-pub fn ends_ms(certificate_pem: &str) -> Result<u64, TlsError> {
-    Ok(facts(certificate_pem)?.validity.ends_ms / 1_000 * 1_000)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 
-use isx::daemon::config::Config;
+use isx_daemon::config::Config;
 
 use crate::support::{Sandbox, repository};
 

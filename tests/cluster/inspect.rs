@@ -31,7 +31,7 @@ fn a_survivors_disk_is_read_and_exported_without_a_cluster() {
                 condition: Condition::Always,
                 change: Change::Put(format!("{{\"n\": {n}.50}}").into()),
             };
-            client.request(Request::Write(write)).await.expect("written");
+            client.request(Request::write(write, None)).await.expect("written");
         }
         let data = cluster.data(0).to_str().expect("text").to_owned();
         let busy = isxd(&["inspect", &data]);

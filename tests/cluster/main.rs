@@ -9,7 +9,6 @@ mod configs;
 mod docs;
 mod exits;
 mod files;
-mod first_release;
 mod growth;
 mod handlers;
 mod history;

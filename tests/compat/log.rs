@@ -3,9 +3,10 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::process::Command;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use isx_protocol::activity::{Answer, Body};
 use isx_protocol::codec;
+use isx_protocol::form::Form;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{Position, RowKind, split_row_key};
 use isx_protocol::message::SliceSum;
@@ -107,11 +108,36 @@ pub fn transcript<E: Engine>(steps: &[Step]) -> Vec<String> {
             label(&payload(write).commands[0], 3),
             replay.rows.hash,
             replay.metas.iter().fold(0, meta_hash) as u32,
-            mix(0, &codec::encode(&(&responses, &replay.rows.verified))) as u32,
+            outcomes_hash(&(&responses, &replay.rows.verified)),
             outcomes.join(" | ").replace('\n', " "),
         ));
     }
     lines
+}
+
+/// The numbers that answers have in the hashes, whatever the wire gives them. Append a variant when an entry first yields it.
+#[rustfmt::skip]
+const OUTCOMES: Form = Form {
+    variants: &[
+        ("Response", &[
+            "Error", "Entity", "Written", "Listed", "Request", "Operations", "Ledger", "Map", "Status", "Ids", "Split", "Shard", "Asked",
+            "Op", "Samples", "Told", "Ops", "Settings", "Pair", "Children", "Schemas", "Joined", "Registered", "Activities",
+            "ActivitiesListed", "Receipts", "Verified", "Changed", "History", "Certificates", "Signed", "Metrics", "Gateway",
+            "MetricsProtobuf", "Inspected", "Committed", "Reservations", "MessageOutcome", "Indexes", "Rebuild", "Backup", "Trust",
+            "Inbox", "Routes", "SchemaRevision", "Retained", "Skipped",
+        ]),
+        ("InboxResponse", &[
+            "Call", "Receipt", "Tasks", "Flag", "View", "Listed", "Stats", "Assignments", "EarlyReceipt", "Progress", "Turn", "Journal",
+        ]),
+    ],
+    added: &[],
+};
+
+fn outcomes_hash(outcomes: &impl Serialize) -> u32 {
+    let mut frame = BytesMut::new();
+    codec::encode_frame_in(&OUTCOMES, outcomes, &mut frame).expect("`OUTCOMES` has each variant");
+    let content = codec::take_frame(&mut frame).expect("a frame").expect("a whole frame");
+    mix(0, &content) as u32
 }
 
 /// The position and the hashes in a line of `applied.txt`. The rest has Rust names, and only explains a failure.

@@ -62,6 +62,5 @@ pub fn config() -> NodeConfig {
         verify_every: never,
         scrub_every: never,
         skips: Default::default(),
-        planted: Default::default(),
     }
 }

@@ -7,21 +7,21 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
-use isx::daemon::config::Config;
-use isx::daemon::core::command::{Command, Payload};
-use isx::daemon::core::entity::effects::NoRules;
-use isx::daemon::core::entity::machine::{self, Context, Delta};
-use isx::daemon::core::entity::message::{Letter, Parked, Partner, Rejections, Source};
-use isx::daemon::core::state::{State, StateError, Undo};
 use isx::protocol::decode::LISTS_PER_BYTE;
 use isx::protocol::id::ShardId;
 use isx::protocol::message::{PeerFrame, SnapshotHeader, SnapshotManifest, SnapshotPart, SnapshotReply};
 use isx::protocol::predicate::Predicate;
 use isx::protocol::request::{Request, RequestFrame, ResponseFrame};
 use isx::protocol::schema::Schema;
-use isx::protocol::{codec, hello, json, key, stranger, v1};
-use isx::security::ca::JoinLine;
+use isx::protocol::{codec, hello, json, key, stranger};
+use isx_daemon::config::Config;
 use isx_formats::{Detected, Format, Options, Problem, Record, Sink};
+use isx_security::ca::JoinLine;
+use isx_state::command::{Command, Payload};
+use isx_state::entity::messages::message::{Letter, Parked, Partner, Rejections, Source};
+use isx_state::entity::write::effects::NoRules;
+use isx_state::entity::write::machine::{self, Context, Delta};
+use isx_state::rows::{State, StateError, Undo};
 
 /// One way from bytes to a value.
 pub struct Target {
@@ -168,7 +168,6 @@ pub fn targets() -> Vec<Target> {
         ),
         with("configuration", configuration, 512),
         with("apply", apply, 256),
-        with("protocol 1", |bytes| drop(v1::read(bytes)), 3 * LISTS_PER_BYTE + 16),
     ]
 }
 
@@ -219,7 +218,7 @@ impl State for Rows {
         }
         Ok(())
     }
-    fn keep(&mut self, _: isx::daemon::core::integrity::slice::Slice) {}
+    fn keep(&mut self, _: isx_state::slice::Slice) {}
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let length = value.as_ref().map_or(0, Bytes::len);
         let before = match value {
@@ -245,7 +244,7 @@ impl State for Rows {
 /// A write as a leader's log would hold it, applied to an entity that has been written before.
 fn apply(bytes: &[u8]) {
     let mut writes = Vec::new();
-    if let Ok(Request::Write(write)) = codec::decode::<RequestFrame>(bytes).map(|frame| frame.request) {
+    if let Ok(Request::Write { write, .. }) = codec::decode::<RequestFrame>(bytes).map(|frame| frame.request) {
         writes.push(write);
     }
     let commands = codec::decode::<Payload>(bytes).map_or_else(|_| Vec::new(), |payload| payload.commands);

@@ -106,6 +106,7 @@ const LAYERS: &[Layer] = &[
         uses: &[
             "isx-protocol",
             "isx-security",
+            "isx-state",
             "isx-core",
             "isx-health",
             "isx-store",
@@ -126,6 +127,7 @@ const LAYERS: &[Layer] = &[
             "isx-placement",
             "isx-health",
             "isx-dial",
+            "isx-durable",
             "isx-text",
             "isx-formats",
         ],
@@ -133,15 +135,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: ".",
-        uses: &[
-            "isx-protocol",
-            "isx-security",
-            "isx-client",
-            "isx-core",
-            "isx-store",
-            "isx-daemon",
-            "isx-ctl",
-        ],
+        uses: &["isx-protocol", "isx-security", "isx-client", "isx-daemon", "isx-ctl"],
         never: &[],
     },
 ];
@@ -208,7 +202,8 @@ fn no_layer_uses_what_is_not_for_it() {
 }
 
 /// The modules of the core, lowest first. Each may import only from those before it.
-const CORE: &str = "small_map planted config input event effect waiting waits turn latency shares cluster replica group control node compat";
+const CORE: &str =
+    "small_map config input event effect waiting waits turn latency shares cluster replica group control node";
 /// The parts of `group`, in the same way. None of them may use the `ShardGroup` that owns them.
 const GROUP: &str = "shards checkpoint recovery schemas handlers messages request changes integrity";
 
@@ -323,10 +318,6 @@ fn a_wall_that_is_broken_is_found() {
 /// Where else than in an entity's log codes are made that speak for all attempts at a write ([`Proof::Never`]), and why that is true.
 const NEVER: &[(&str, &str)] = &[
     ("protocol/entity/activity.rs", "judges the content of a message alone"),
-    (
-        "protocol/rpc/v1/response.rs",
-        "answers clients that derive no proof from a code",
-    ),
     (
         "protocol/entity/commit/check.rs",
         "judges the content of a commit alone",

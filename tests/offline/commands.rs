@@ -8,7 +8,7 @@ use super::architecture::sources;
 #[test]
 fn every_command_that_is_recommended_exists() {
     use clap::CommandFactory;
-    let mut cli = isx::ctl::Cli::command();
+    let mut cli = isx_ctl::Cli::command();
     cli.build();
     let mut count = 0;
     let mut unknown = Vec::new();
@@ -103,7 +103,7 @@ fn is_known(cli: &clap::Command, rest: &str) -> Result<(), String> {
 #[test]
 fn a_command_that_is_none_is_found() {
     use clap::CommandFactory;
-    let mut cli = isx::ctl::Cli::command();
+    let mut cli = isx_ctl::Cli::command();
     cli.build();
     assert!(is_known(&cli, "shard move s-2 --from n1 --to n4 -o json").is_ok());
     assert!(is_known(&cli, "shard mvoe s-2").is_err());

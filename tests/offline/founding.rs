@@ -1,14 +1,14 @@
 //! `isxd` accepts the configurations that `isxctl` writes for a new cluster.
 use std::time::Duration;
 
-use isx::ctl::dev::{
-    self, DEV, DevError, NewNode, context, directory_of, init, init_with, local_nodes, usual_services, wipe,
-};
-use isx::daemon::config::Config;
 use isx::protocol::endpoint::Endpoint;
 use isx::protocol::id::NodeId;
 use isx::protocol::member::ADDRESS_FORMS;
-use isx::security::lives::{LIFE_S_MAX, LIFE_S_MIN, Lives};
+use isx_ctl::dev::{
+    self, DEV, DevError, NewNode, context, directory_of, init, init_with, local_nodes, usual_services, wipe,
+};
+use isx_daemon::config::Config;
+use isx_security::lives::{LIFE_S_MAX, LIFE_S_MIN, Lives};
 
 #[test]
 fn a_new_cluster_has_a_configuration_that_the_daemon_accepts() {

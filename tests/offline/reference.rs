@@ -1,8 +1,8 @@
 //! The pages of docs/reference are made from the code, so that they can't say anything else than it.
 use std::path::{Path, PathBuf};
 
-use isx::ctl::reference::{commands, errors, findings};
-use isx::daemon::config;
+use isx_ctl::reference::{commands, errors, findings};
+use isx_daemon::config;
 use isx_state::row_kinds::{self, Backup, BlocksDrop, Description, Lifetime};
 
 #[test]

@@ -2,10 +2,10 @@
 use crate::kinds::{EAGER, Kind, slow_disk};
 use crate::runner::options;
 use crate::windows::dying_in;
-use isx_core::time::Span;
 use isx_sim::fault::Fault::*;
 use isx_sim::fault::{Plan, Sickness};
 use isx_sim::{Engine, Options, Phase, Step, Window};
+use isx_state::time::Span;
 
 /// The run of a [`Kind`], or a focused one.
 pub fn named(name: &str, seed: u64) -> Options {

@@ -2,9 +2,9 @@
 use crate::runner::{options, variable};
 use crate::windows;
 use isx_core::node::Hibernation;
-use isx_core::time::Span;
 use isx_sim::fault::{Fault, Plan, Sickness};
 use isx_sim::{Engine, Options, Retains};
+use isx_state::time::Span;
 
 /// Shards sleep after three idle ticks.
 pub const EAGER: Hibernation = Hibernation {
@@ -253,7 +253,7 @@ impl Kind {
                 let run = kinds[seed as usize % kinds.len()].run(usual);
                 let mut plan = run.faults();
                 let bounds = ["WHOLE_MAP_SHARDS_MAX", "CACHED_SHARDS_MAX", "NODE_CHANGES_MAX"];
-                plan.knobs |= isx_core::knobs::tiny(&bounds[..2 + seed as usize % 2]);
+                plan.knobs |= isx_state::knobs::tiny(&bounds[..2 + seed as usize % 2]);
                 plan.kinds.extend([Fault::Split, Fault::Merge, Fault::Move]);
                 Options {
                     nodes: 7 + seed as usize % 4,
@@ -277,7 +277,7 @@ impl Kind {
                 plan.kinds
                     .extend([Fault::Split, Fault::Merge, Fault::Move, Fault::Drain]);
                 if seed % 7 < 2 {
-                    plan.knobs |= isx_core::knobs::tiny(&["WHOLE_MAP_SHARDS_MAX", "CACHED_SHARDS_MAX"]);
+                    plan.knobs |= isx_state::knobs::tiny(&["WHOLE_MAP_SHARDS_MAX", "CACHED_SHARDS_MAX"]);
                 }
                 Options {
                     nodes: if has_loss { 4 } else { 3 + seed as usize % 2 },
@@ -297,7 +297,7 @@ impl Kind {
                 parks: seed % 3 == 1,
                 backs_up: seed.is_multiple_of(7),
                 plan: Some(Plan {
-                    knobs: isx_core::knobs::tiny(&["UNPAGED_SENDS_MAX", "BROADCAST_PAGE"]),
+                    knobs: isx_state::knobs::tiny(&["UNPAGED_SENDS_MAX", "BROADCAST_PAGE"]),
                     ..Plan::drawn(seed)
                 }),
                 ..usual
@@ -306,7 +306,7 @@ impl Kind {
                 let mut plan = Plan {
                     gap_max: Span::millis(1_200),
                     length_max: Span::millis(1_500),
-                    knobs: seed % 2 * isx_core::knobs::tiny(&["WITHDRAWALS_MAX"]),
+                    knobs: seed % 2 * isx_state::knobs::tiny(&["WITHDRAWALS_MAX"]),
                     ..Plan::only(&[Fault::OneWay, Fault::OneWay, Fault::Pair, Fault::Isolate, Fault::Blink])
                 };
                 plan.weather = Plan::drawn(seed).weather;
@@ -436,8 +436,9 @@ fn with_history(usual: Options) -> Options {
     let run = kinds[rng.usize(..kinds.len())].run(usual);
     let mut plan = run.faults();
     // Readers fall behind the list of recent changes, and replicas need snapshots.
-    plan.knobs |=
-        isx_core::knobs::tiny([&[][..], &["CHANGES_KEPT_MAX"], &["CHANGES_KEPT_MAX", "LOOK_ROWS_MAX"]][rng.usize(..3)]);
+    plan.knobs |= isx_state::knobs::tiny(
+        [&[][..], &["CHANGES_KEPT_MAX"], &["CHANGES_KEPT_MAX", "LOOK_ROWS_MAX"]][rng.usize(..3)],
+    );
     plan.gap_max = plan.gap_max.min(Span::secs(2));
     Options {
         retains: Some([Retains::Everything, Retains::Briefly, Retains::Erratically][rng.usize(..3)]),
@@ -504,7 +505,7 @@ fn handling(usual: Options) -> Options {
         Plan::drawn(seed)
     };
     let [full_inboxes, short_lists] = ["INBOX_MESSAGES_MAX", "READY_INBOXES_MAX"];
-    plan.knobs |= isx_core::knobs::tiny(
+    plan.knobs |= isx_state::knobs::tiny(
         [
             &[][..],
             &[full_inboxes],
@@ -534,7 +535,7 @@ fn handling(usual: Options) -> Options {
 
 fn with_a_workflow(run: Options) -> Options {
     let mut plan = run.faults();
-    plan.knobs |= isx_core::knobs::tiny(&["RUN_SWEEP_ROWS"]);
+    plan.knobs |= isx_state::knobs::tiny(&["RUN_SWEEP_ROWS"]);
     // A sleep follows the wall clock, so one that is years off would keep a run open. `Handlers` has timers with such clocks.
     plan.kinds.retain(|&kind| kind != Fault::WallClock);
     Options {
@@ -555,8 +556,8 @@ fn upgrading(usual: Options) -> Options {
     plan.kinds.retain(|kind| !matches!(kind, Fault::Wipe | Fault::Rot));
     plan.kinds.push(Fault::Crash);
     Options {
-        // Level 1 differs most from the newest, so it gets four seeds in five.
-        upgrades_from: Some(if usual.seed % 5 == 4 { 2 } else { 1 }),
+        // Level 1 differs most from the newest, and the previous release upgrades node by node.
+        upgrades_from: Some([1, 3, 1, 3, 2][usual.seed as usize % 5]),
         hurries: true,
         families: usual.seed.is_multiple_of(4),
         plan: Some(plan),

@@ -1,7 +1,7 @@
 //! Every pair of faults. Both strike again and again in one run, without other faults or random operators.
-use isx_core::time::Span;
 use isx_sim::fault::{Fault, Plan};
 use isx_sim::{Engine, Options, Report};
+use isx_state::time::Span;
 
 const FAULTS: [Fault; 12] = [
     Fault::Wipe,

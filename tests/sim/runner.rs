@@ -5,9 +5,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::kinds::Kind;
-use isx_core::time::Span;
 use isx_sim::check::Property;
 use isx_sim::{Options, Report};
+use isx_state::time::Span;
 
 pub fn variable(name: &str, otherwise: u64) -> u64 {
     match std::env::var(name) {

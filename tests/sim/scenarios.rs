@@ -37,7 +37,6 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use isx_core::time::Span;
 use isx_protocol::id::{NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::Role;
@@ -47,6 +46,7 @@ use isx_protocol::request::{Change, Condition, ReplicaChange, Request, Write};
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_sim::World;
+use isx_state::time::Span;
 
 const SERVICE: &str = "campaign";
 
@@ -140,7 +140,10 @@ impl Runner {
             ["ask", at, "as", earlier, ..] => {
                 let earlier: u128 = earlier.parse().map_err(|_| format!("`{earlier}` is no number"))?;
                 let mut request = self.request(&words[4..], line)?;
-                let Request::Write(write) = &mut request else {
+                let Request::Write {
+                    write, dry_run: false, ..
+                } = &mut request
+                else {
                     return Err(format!("`{line}` is no write"));
                 };
                 write.id = RequestId(earlier);
@@ -186,13 +189,16 @@ impl Runner {
                     .split_once(key)
                     .map(|(_, document)| document.trim())
                     .unwrap_or_default();
-                Request::Write(Write {
-                    service: SERVICE.to_owned(),
-                    key: key.to_owned(),
-                    id,
-                    condition: Condition::Always,
-                    change: Change::Put(Bytes::from(document.to_owned())),
-                })
+                Request::write(
+                    Write {
+                        service: SERVICE.to_owned(),
+                        key: key.to_owned(),
+                        id,
+                        condition: Condition::Always,
+                        change: Change::Put(Bytes::from(document.to_owned())),
+                    },
+                    None,
+                )
             }
             ["schema", ..] => {
                 let text = line
@@ -282,6 +288,7 @@ impl Runner {
             ["transfer", shard, to] => Request::TransferLeader {
                 shard: shard.parse().map_err(|error| format!("{error}"))?,
                 to: to.parse().map_err(|error| format!("{error}"))?,
+                dry_run: false,
             },
             _ => to_directory(words, id).ok_or_else(|| format!("`{line}` asks for nothing that is known"))?,
         })
@@ -297,6 +304,7 @@ fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
         at: None,
         undoes: None,
         id,
+        dry_run: false,
     };
     Some(match *words {
         ["user", name] => Request::Order {
@@ -305,6 +313,7 @@ fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
                 role: Role::Viewer,
             },
             id,
+            dry_run: false,
         },
         ["service", name] => Request::CreateService {
             name: name.to_owned(),
@@ -336,6 +345,7 @@ fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
             node: node.parse().ok()?,
             change: NodeChange::Label([(name.to_owned(), Some("yes".to_owned()))].into()),
             id,
+            dry_run: false,
         },
         ["history", shard] => Request::Question(Question::ShardHistory(shard.parse().ok()?)),
         _ => return None,

@@ -1,8 +1,8 @@
 //! Reduces a failed run to a smaller one that fails in the same way.
 use crate::runner::options;
-use isx_core::time::Span;
 use isx_sim::Options;
 use isx_sim::fault::{Fault, Plan};
+use isx_state::time::Span;
 
 /// Any change makes another run of a seed, so a smaller world gets this many seeds to show the failure.
 const SEEDS_PER_STEP: u64 = 4;

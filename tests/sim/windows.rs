@@ -1,7 +1,7 @@
 //! Crash windows: processes die at one moment of one step of a protocol, whenever they come there.
-use isx_core::time::Span;
 use isx_sim::fault::Plan;
 use isx_sim::{Options, Step, Window};
+use isx_state::time::Span;
 
 /// Nothing else goes wrong; operators split, move and merge meanwhile.
 pub fn dying_in(windows: Vec<Window>, usual: Options) -> Options {

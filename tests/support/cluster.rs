@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use isx::client::context::{Context, Contexts};
 use isx::client::{Client, ConnectOptions};
-use isx::ctl::dev::{NewNode, init};
 use isx::protocol::endpoint::Endpoint;
 use isx::protocol::id::{NodeId, RequestId};
 use isx::protocol::operator::Order;
 use isx::protocol::request::{Request, Response};
 use isx::protocol::shard_map::{Membership, NodeInfo};
 use isx::protocol::token::{Allowed, NewToken};
-use isx::security::ca::{JoinLine, Pin};
-use isx::security::token::{new_token, token_hash};
+use isx_ctl::dev::{NewNode, init};
+use isx_security::ca::{JoinLine, Pin};
+use isx_security::token::{new_token, token_hash};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{PATIENCE, Release, Sandbox, Wait};
@@ -174,7 +174,14 @@ impl Cluster {
             },
         };
         let (order, id) = (Order::CreateToken(new), RequestId::random());
-        let made = client.request(Request::Order { order, id }).await.expect("a token");
+        let made = client
+            .request(Request::Order {
+                order,
+                id,
+                dry_run: false,
+            })
+            .await
+            .expect("a token");
         assert!(matches!(made, Response::Told(_)), "{made:?}");
         let ca = std::fs::read_to_string(&self.context.ca).expect("the authority");
         let line = JoinLine {

@@ -71,6 +71,7 @@ pub async fn operate(client: &Client, goal: Goal) {
         at: None,
         undoes: None,
         id: RequestId::random(),
+        dry_run: false,
     };
     let op = match client.request(request).await {
         Ok(Response::Op(op)) => op,

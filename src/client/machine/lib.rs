@@ -7,8 +7,6 @@
 //! clocks: it dials, measures silence, and fetches the map while requests are slow.
 mod call;
 mod cluster;
-#[doc(hidden)]
-pub mod slips;
 #[cfg(test)]
 mod tests;
 

@@ -42,13 +42,16 @@ impl Rig {
     }
 
     fn write() -> Self {
-        Self::new(Request::Write(Write {
-            service: "campaign".into(),
-            key: "c-1".into(),
-            id: RequestId(7),
-            condition: Condition::Always,
-            change: Change::Delete,
-        }))
+        Self::new(Request::write(
+            Write {
+                service: "campaign".into(),
+                key: "c-1".into(),
+                id: RequestId(7),
+                condition: Condition::Always,
+                change: Change::Delete,
+            },
+            None,
+        ))
     }
 
     /// A write whose first attempt is under way.

@@ -7,10 +7,10 @@ use serde_json::{Map, Value};
 use super::Record;
 use crate::{Client, ClientError, Delivery};
 use isx_protocol::activity::Sent;
-use isx_protocol::error::{Code, WireError};
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
-use isx_protocol::request::{CHILDREN_PER_ANSWER, Change, Condition, Entity, Request, Response, Write};
+use isx_protocol::request::{CHILDREN_PER_ANSWER, Change, Condition, Entity, Write};
 use isx_protocol::schema::diff::{self, diff};
 use isx_protocol::schema::{Schema, SchemaError};
 
@@ -112,12 +112,7 @@ impl TypedClient for Client {
         let service = R::SERVICE;
         let fail = |whose| move |source| TypedError::Schema { whose, service, source };
         let wanted = Schema::parse(&R::schema_text()).map_err(fail("a struct is no"))?;
-        let request = Request::ShowSchemas {
-            service: Some(service.to_owned()),
-        };
-        let Response::Schemas(records) = self.request(request).await? else {
-            return Err(unexpected().into());
-        };
+        let records = self.request(ask::schemas(Some(service))).await?;
         let newest = records.into_iter().max_by_key(|record| record.schema.version);
         let Some(newest) = newest else {
             return Ok(SchemaCheck::Absent);
@@ -357,28 +352,14 @@ impl<R: Record> Read<'_, R> {
 async fn children(client: &Client, service: &str, key: &str, relation: &str) -> Result<Vec<String>, ClientError> {
     let mut keys: Vec<String> = Vec::new();
     loop {
-        let request = Request::Children {
-            service: service.to_owned(),
-            key: key.to_owned(),
-            relation: relation.to_owned(),
-            after: keys.last().cloned().unwrap_or_default(),
-        };
-        let Response::Children(page) = client.request(request).await? else {
-            return Err(unexpected());
-        };
+        let after = keys.last().map_or("", String::as_str);
+        let page = client.request(ask::children(service, key, relation, after)).await?;
         let is_last = page.len() < CHILDREN_PER_ANSWER;
         keys.extend(page.into_iter().map(|child| child.key));
         if is_last {
             return Ok(keys);
         }
     }
-}
-
-fn unexpected() -> ClientError {
-    ClientError::Refused(WireError::new(
-        Code::Internal,
-        "a node gave an answer that does not fit the question",
-    ))
 }
 
 /// A record as the document that is sent: without its own key, without fields that hold nothing.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Cancellation;
-use crate::calls::inbox_query;
-use crate::{Client, ClientError, unexpected};
+use crate::{Client, ClientError};
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{Assignment, InboxQuery, InboxResponse, InboxWrite, ResultsReceipt, Task};
-use isx_protocol::request::{Request, Write};
+use isx_protocol::inbox::{Assignment, InboxWrite, ResultsReceipt, Task};
+use isx_protocol::request::Write;
 
 /// Results are resent for at least this long, which covers an election.
 const COMMIT_LIMIT: Duration = Duration::from_secs(10);
@@ -62,9 +62,12 @@ impl<'t> Lease<'t> {
     /// Whether the lease was held, if the leader says so.
     pub(super) async fn extend(&self, lease_ms: u32) -> Option<bool> {
         let (task, id) = (self.task, self.task.messages.get(self.front())?.id);
-        let request = inbox_query(&task.service, &task.key, InboxQuery::Extend { id, lease_ms });
-        match self.client.ask_inbox(request, EXTEND_LIMIT).await {
-            Ok(answer) => Some(answer == InboxResponse::Flag(true)),
+        match self
+            .client
+            .request_within(ask::extend(&task.service, &task.key, id, lease_ms), EXTEND_LIMIT)
+            .await
+        {
+            Ok(is_held) => Some(is_held),
             Err(error) => {
                 tracing::debug!(service = task.service, key = task.key, %error, "cannot change a lease");
                 None
@@ -81,11 +84,7 @@ impl<'t> Lease<'t> {
             ..Write::new(&self.task.service, &self.task.key, write.into())
         };
         let limit = self.client.timeout().max(COMMIT_LIMIT);
-        let (receipt, version) = match self.client.ask_inbox(Request::Write(write), limit).await? {
-            InboxResponse::Receipt(receipt) => (receipt, None),
-            InboxResponse::EarlyReceipt { receipt, version } => (receipt, Some(version)),
-            _ => return Err(unexpected("results")),
-        };
+        let (receipt, version) = self.client.request_within(ask::results(write), limit).await?;
         self.front.store(front + receipt.committed as usize, Ordering::Relaxed);
         Ok((receipt, version))
     }

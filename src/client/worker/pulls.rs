@@ -8,14 +8,13 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Worker;
-use crate::calls::inbox_answer;
 use crate::links::LazyState;
-use crate::{Client, ClientError, unexpected};
+use crate::{Client, ClientError};
 use isx_client_machine::{Cluster, Link};
+use isx_protocol::ask::{self, Ask};
 use isx_protocol::error::Code;
 use isx_protocol::id::NodeId;
 use isx_protocol::inbox::{Assignment, Pull, TASKS_MAX};
-use isx_protocol::request::Request;
 
 /// Short, because the pull of a worker that has died can still be given tasks.
 const WAIT_MS: u32 = 2_000;
@@ -86,10 +85,7 @@ impl Pulls {
             self.open.push((node, slots));
             let (client, mut request) = (self.client.clone(), Box::new(self.template.clone()));
             request.max_tasks = slots as u32;
-            let request = Request::PullAssignments {
-                pull: request,
-                isolates: true,
-            };
+            let request = ask::pull(request, true);
             self.answers
                 .spawn(async move { (node, pull(&client, node, request).await) });
         }
@@ -134,20 +130,21 @@ impl Pulls {
     }
 }
 
-async fn pull(client: &Client, node: Option<NodeId>, request: Request) -> Result<Vec<Assignment>, ClientError> {
+async fn pull(
+    client: &Client,
+    node: Option<NodeId>,
+    request: Ask<Vec<Assignment>>,
+) -> Result<Vec<Assignment>, ClientError> {
     // It also finds nodes that have joined.
     client.refresh_map();
-    let response = match node {
+    match node {
         Some(node) => {
             client
-                .ask_until(node, &request, std::time::Instant::now() + TIME_LIMIT)
+                .ask_one(node, request, std::time::Instant::now() + TIME_LIMIT)
                 .await
         }
         None => client.request_within(request, TIME_LIMIT).await,
-    };
-    inbox_answer(response?)?
-        .into_assignments()
-        .ok_or_else(|| unexpected("pull"))
+    }
 }
 
 fn is_permanent(error: &ClientError) -> bool {

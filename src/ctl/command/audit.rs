@@ -5,12 +5,10 @@ use clap::Args;
 
 use crate::args::span;
 use crate::environment::{Ended, Environment};
-use crate::link::{ask, unexpected};
 use crate::render::table::Listing;
 use crate::render::text::{dash, now_ms, timestamp};
+use isx_protocol::ask;
 use isx_protocol::audit::{AUDIT_KEPT, AuditEntry, Outcome};
-use isx_protocol::operator::{Question, Told};
-use isx_protocol::request::{Request, Response};
 
 /// Which entries.
 #[derive(Debug, Clone, Args)]
@@ -38,13 +36,7 @@ pub(crate) async fn run(env: &Environment, args: AuditArgs) -> Ended {
         // One more than is shown tells that there are more.
         (args.limit + 1).min(AUDIT_KEPT as u32)
     };
-    let answer = ask(&client, Request::Question(Question::Audit { limit })).await?;
-    let Response::Told(told) = answer else {
-        return Err(unexpected());
-    };
-    let Told::Audit(entries) = *told else {
-        return Err(unexpected());
-    };
+    let entries = client.request(ask::audit(limit)).await?;
     client.close().await;
     let since_ms = args
         .since

@@ -7,10 +7,9 @@ use tokio::task::JoinSet;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::unexpected;
 use crate::render::table::Listing;
 use isx_client::Client;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::shard_map::NodeInfo;
 
 /// Which figures.
@@ -85,10 +84,7 @@ pub(crate) async fn run(env: &Environment, args: MetricsArgs) -> Ended {
 }
 
 async fn told_by(client: &Client, node: &NodeInfo) -> Result<String, CtlError> {
-    match client.ask(node.id, Request::Metrics).await? {
-        Response::Metrics(text) => Ok(text),
-        _ => Err(unexpected()),
-    }
+    Ok(String::from_utf8_lossy(&client.ask(node.id, ask::metrics(false)).await?).into_owned())
 }
 
 /// The samples of a text. Of a histogram people see how many there were, their mean, and below what 99 of 100 stayed.

@@ -7,7 +7,6 @@ use crate::link::{Cluster, Services, sample};
 use crate::render::shell::Typed;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::level::{NodeLevels, Progress};
 use isx_protocol::shard_map::Membership;
 
 /// Everything that is put together from nodes' answers. A new summary belongs here.
@@ -346,11 +345,10 @@ fn what_a_finding_names_next_can_be_run() {
 
 #[test]
 fn totals_are_marked_as_estimates_until_the_recount_ends() {
-    for (level, recounting, is_estimate) in [(1, None, true), (2, Some(ShardId(1)), true), (2, None, false)] {
-        let (mut cluster, mut progress) = (sample::cluster(), Progress::default());
-        progress.active = level;
-        for status in cluster.answered.values_mut() {
-            NodeLevels::new(2, progress, [].into_iter()).add_to(status, recounting.into_iter());
+    for is_estimate in [true, false] {
+        let mut cluster = sample::cluster();
+        for replica in cluster.answered.values_mut().flat_map(|status| &mut status.replicas) {
+            replica.is_estimate = is_estimate && replica.shard.id == ShardId(1);
         }
         let (shards, services, status) = (
             shard::view::of(&cluster),

@@ -1,7 +1,5 @@
 //! The command line: nouns. Each has a file or a folder with its verbs, their arguments and what they do.
 mod activity;
-#[doc(hidden)]
-pub mod aliases;
 mod audit;
 mod backup;
 mod batch;

@@ -5,15 +5,16 @@ use serde_json::{Value, json};
 use crate::args::size_within;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::{ask, unexpected};
+use crate::link::ask;
 use crate::render::table::{Cell, Listing};
 use crate::render::text::size;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::operator::{Order, Question, Told};
+use isx_protocol::operator::Order;
 use isx_protocol::quota::{QuotaChange, QuotaStatus, RATE_MAX};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::Request;
 
 /// The verbs of `isxctl quota`.
 #[derive(Debug, Clone, Subcommand)]
@@ -65,7 +66,15 @@ pub(crate) async fn run(env: &Environment, command: QuotaCommand) -> Ended {
         bytes,
     });
     let (order, id) = (Order::SetQuota(change.clone()), RequestId::random());
-    ask(&client, Request::Order { order, id }).await?;
+    ask(
+        &client,
+        Request::Order {
+            order,
+            id,
+            dry_run: false,
+        },
+    )
+    .await?;
     let document = json!({
         "schema": "isx.quota.set/1", "service": subject.service, "user": subject.user, "bytes": bytes, "requestsPerSecond": rate,
     });
@@ -78,24 +87,12 @@ async fn has_scope(client: &Client) -> Result<bool, CtlError> {
     };
     match error.wire().map(|error| error.code) {
         Some(Code::Forbidden) => Ok(true),
-        Some(Code::ProtocolVersion) => Ok(false),
         _ => Err(error.into()),
     }
 }
 
-/// A cluster below feature level 3 has no quotas.
 pub(crate) async fn status(client: &Client) -> Result<QuotaStatus, CtlError> {
-    match client.request(Request::Question(Question::Quotas)).await {
-        Ok(Response::Told(told)) => match *told {
-            Told::Quotas(status) => Ok(status),
-            _ => Err(unexpected()),
-        },
-        Ok(_) => Err(unexpected()),
-        Err(error) if error.wire().is_some_and(|error| error.code == Code::ProtocolVersion) => {
-            Ok(QuotaStatus::default())
-        }
-        Err(error) => Err(error.into()),
-    }
+    Ok(client.request(ask::quotas()).await?)
 }
 
 /// A line such as `1.2 GiB of 10 GiB`, and the same as JSON. `None` if the service has no quota.

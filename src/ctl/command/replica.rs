@@ -117,6 +117,7 @@ async fn promote(env: &Environment, client: &Client, cluster: &Cluster, id: Shar
                 op: op.id,
                 action,
                 id: RequestId::random(),
+                dry_run: false,
             },
         )
         .await?;

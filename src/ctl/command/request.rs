@@ -4,13 +4,12 @@ use clap::Subcommand;
 use crate::command::entity::write::print_written;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
-use crate::link::handlers::query;
 use crate::render::shell::command;
 use crate::render::text::timestamp;
 use crate::{exit, journal};
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse};
-use isx_protocol::request::Response;
+use isx_protocol::inbox::CallState;
 
 /// Verbs on requests.
 #[derive(Debug, Clone, Subcommand)]
@@ -46,19 +45,9 @@ pub(crate) async fn show(env: &Environment, id: RequestId, of: Option<&str>) -> 
     };
     let client = env.connect().await?;
     let shown = env.recall(&client, (&service, &key), id).await;
-    let outcome = client.request(query(
-        &service,
-        &key,
-        InboxQuery::Reply {
-            request: id,
-            wait_ms: 0,
-        },
-    ));
+    let outcome = client.request(ask::reply(&service, &key, id, 0));
     // The write of a call only queues it.
-    if matches!(shown, Ok(Some(_)))
-        && let Ok(Response::Inbox(answer)) = outcome.await
-        && *answer != InboxResponse::Call(CallState::Unknown)
-    {
+    if matches!(shown, Ok(Some(_))) && outcome.await.is_ok_and(|state| state != CallState::Unknown) {
         let reply = command!("isxctl entity {} reply {} {}", service, key, id);
         env.say_even_if_quiet(&format!("this write queued a call; for its outcome: {reply}"));
     }

@@ -64,7 +64,17 @@ pub(crate) async fn run(env: &Environment, command: RouterCommand) -> Ended {
                 let id = RequestId::random();
                 let order = Order::SetRouter(after);
                 let what = "change how every node and client routes requests";
-                change(env, &client, Request::Order { order, id }, what).await?;
+                change(
+                    env,
+                    &client,
+                    Request::Order {
+                        order,
+                        id,
+                        dry_run: false,
+                    },
+                    what,
+                )
+                .await?;
             }
             changed(env, before.rows().into(), after.rows().into())
         }

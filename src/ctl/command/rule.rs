@@ -6,12 +6,12 @@ use crate::command::settings::print_changes;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{ask, current_map, unexpected};
+use crate::link::{ask, current_map};
 use crate::render::table::Listing;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
-use isx_protocol::op::OpBlocker;
-use isx_protocol::operator::{Order, PlacementRule, Question, RuleView, Told};
+use isx_protocol::operator::{Order, PlacementRule, RuleView};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::MapView;
 
@@ -74,7 +74,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
     let client = env.connect().await?;
     match command {
         RuleCommand::List => {
-            let (mut rules, _) = told(&client, Request::Question(Question::Rules)).await?;
+            let mut rules = client.request(ask::rules()).await?;
             let set = rules.iter().filter(|rule| rule.is_set);
             let scopes = Vec::from_iter(set.map(|rule| (rule.name.clone(), rule.scope.clone())));
             mark_shadowed(&mut rules, &scopes);
@@ -169,17 +169,15 @@ fn agree(
 
 async fn order_it(client: &Client, order: Order) -> Result<Response, CtlError> {
     let id = RequestId::random();
-    ask(client, Request::Order { order, id }).await
-}
-
-async fn told(client: &Client, request: Request) -> Result<(Vec<RuleView>, Vec<OpBlocker>), CtlError> {
-    match ask(client, request).await? {
-        Response::Told(told) => match *told {
-            Told::Rules { rules, blockers } => Ok((rules, blockers)),
-            _ => Err(unexpected()),
+    ask(
+        client,
+        Request::Order {
+            order,
+            id,
+            dry_run: false,
         },
-        _ => Err(unexpected()),
-    }
+    )
+    .await
 }
 
 /// The rule as it is, with what the arguments change.
@@ -223,7 +221,7 @@ fn none() -> Vec<(&'static str, String)> {
 }
 
 async fn check(env: &Environment, client: &Client, map: &MapView, rule: &PlacementRule, even_if_unmet: bool) -> Ended {
-    let (mut rules, blockers) = told(client, Request::Question(Question::CheckRule(rule.clone()))).await?;
+    let (mut rules, blockers) = client.request(ask::check_rule(rule.clone())).await?;
     if !blockers.is_empty() && !even_if_unmet {
         let mut error = CtlError::new(
             exit::REFUSED,

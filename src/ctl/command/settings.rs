@@ -4,12 +4,13 @@ use serde_json::json;
 
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::{ask, change, unexpected};
+use crate::link::change;
 use crate::render::table::Listing;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
 use isx_protocol::op::Settings;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::Request;
 
 /// Settings beside their defaults.
 pub(crate) fn list(
@@ -59,10 +60,7 @@ pub(crate) fn print_changes<K: std::fmt::Display + PartialEq>(
 }
 
 pub(crate) async fn settings(client: &Client) -> Result<Settings, CtlError> {
-    match ask(client, Request::ShowSettings).await? {
-        Response::Settings(settings) => Ok(settings),
-        _ => Err(unexpected()),
-    }
+    Ok(client.request(ask::settings()).await?)
 }
 
 pub(crate) async fn set_settings(
@@ -72,6 +70,10 @@ pub(crate) async fn set_settings(
     what: &str,
 ) -> Result<(), CtlError> {
     let id = RequestId::random();
-    let request = Request::SetSettings { settings, id };
+    let request = Request::SetSettings {
+        settings,
+        id,
+        dry_run: false,
+    };
     change(env, client, request, what).await.map(drop)
 }

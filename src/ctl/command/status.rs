@@ -12,13 +12,10 @@ use crate::operation::view::{in_short, view_json};
 use crate::operation::watch::under_way;
 use crate::render::shell::{Typed, command};
 use crate::render::text::{counted, millis, size, span, timestamp};
-use isx_protocol::backup::LAST_BACKUP_COUNTER;
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::NodeLoad;
-use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::op::OpView;
 use isx_protocol::schema::index;
-use isx_protocol::standby::STANDBY_COUNTER;
 use isx_protocol::waits::some_of;
 
 /// What the screen says, put together from the nodes that answered.
@@ -96,13 +93,13 @@ impl<'a> Screen<'a> {
 
     /// The time and the age of the last backup.
     fn last_backup(&self) -> Option<(u64, u64)> {
-        self.latest_time(LAST_BACKUP_COUNTER)
+        self.latest_time(|times| times.last_ms)
     }
 
-    /// The latest time that any node has in this counter, and its age.
-    fn latest_time(&self, counter: &str) -> Option<(u64, u64)> {
+    /// The latest time that any node reports, and its age.
+    fn latest_time(&self, time: fn(isx_protocol::request::BackupTimes) -> Option<u64>) -> Option<(u64, u64)> {
         let known = self.cluster.answered.values().filter_map(|status| {
-            let &(_, cut_ms) = status.counters.iter().find(|(name, _)| name == counter)?;
+            let cut_ms = time(status.backups)?;
             Some((cut_ms, status.wall_ms.saturating_sub(cut_ms)))
         });
         known.max()
@@ -152,8 +149,8 @@ impl<'a> Screen<'a> {
             "traffic": {"perSecond": self.requests_per_s, "complete": self.requests_per_s.is_exact()},
             "messages": messages_json(&self.messages),
             "lastBackup": self.last_backup().map(|(cut_ms, age_ms)| json!({"time": timestamp(cut_ms), "ageMs": age_ms})),
-            "continuousBackup": self.latest_time(RESTORABLE_COUNTER).map(|(time_ms, lag_ms)| json!({"time": timestamp(time_ms), "lagMs": lag_ms})),
-            "standby": self.latest_time(STANDBY_COUNTER).map(|(time_ms, lag_ms)| json!({"time": timestamp(time_ms), "lagMs": lag_ms})),
+            "continuousBackup": self.latest_time(|times| times.restorable_ms).map(|(time_ms, lag_ms)| json!({"time": timestamp(time_ms), "lagMs": lag_ms})),
+            "standby": self.latest_time(|times| times.standby_ms).map(|(time_ms, lag_ms)| json!({"time": timestamp(time_ms), "lagMs": lag_ms})),
             "work": self.work.map(|work| work.iter().map(view_json).collect::<Vec<_>>()),
             "directoryLeader": cluster.leads_directory().map(|node| cluster.node_name(node)),
             "directoryLeaderlessMs": directory.and_then(|health| health.leaderless_ms),
@@ -201,10 +198,10 @@ impl<'a> Screen<'a> {
         if let Some((cut_ms, age_ms)) = self.last_backup() {
             text += &format!("backup    {} old, from {}\n", span(age_ms), timestamp(cut_ms));
         }
-        if let Some((time_ms, lag_ms)) = self.latest_time(RESTORABLE_COUNTER) {
+        if let Some((time_ms, lag_ms)) = self.latest_time(|times| times.restorable_ms) {
             text += &format!("follow    {} behind, at {}\n", span(lag_ms), timestamp(time_ms));
         }
-        if let Some((time_ms, lag_ms)) = self.latest_time(STANDBY_COUNTER) {
+        if let Some((time_ms, lag_ms)) = self.latest_time(|times| times.standby_ms) {
             text += &format!(
                 "standby   {} behind, at {}; not serving\n",
                 span(lag_ms),

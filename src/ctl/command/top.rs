@@ -162,7 +162,7 @@ fn nodes<'a>(cluster: &'a Cluster, load: &Load, args: &TopArgs) -> Listing<'a, R
 fn lanes(cluster: &Cluster) -> Listing<'_, (NodeId, LaneStatus)> {
     let mut rows = Vec::new();
     for status in cluster.answered.values() {
-        let mut lanes = LaneStatus::all_of(status);
+        let mut lanes = status.lanes.clone();
         if lanes.is_empty() {
             lanes.push(LaneStatus::of(
                 status,

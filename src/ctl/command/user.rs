@@ -5,16 +5,14 @@ use crate::command::token;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::link::access;
-use crate::link::{ask, unexpected};
 use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text::timestamp;
 use isx_client::Client;
 use isx_protocol::access_list::{AccessChange, AccessList, Grant, UserScope};
-use isx_protocol::id::RequestId;
+use isx_protocol::ask;
 use isx_protocol::message::Role;
-use isx_protocol::operator::{Order, Question, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::operator::Order;
 use isx_protocol::user::User;
 use serde_json::Value;
 
@@ -83,7 +81,7 @@ pub(crate) async fn run(env: &Environment, command: UserCommand) -> Ended {
     let client = env.connect().await?;
     let mut outcome = match &command {
         UserCommand::List => Outcome {
-            users: told(&client, Request::Question(Question::Users { name: None })).await?,
+            users: client.request(ask::users()).await?,
             access: access::list(&client).await?,
             ..Outcome::default()
         },
@@ -186,7 +184,7 @@ async fn remove(env: &Environment, client: &Client, name: &str) -> Result<Outcom
     outcome
         .follow_ups
         .extend(tokens.iter().map(|token| command!("isxctl token revoke {}", token)));
-    let users = told(client, Request::Question(Question::Users { name: None })).await?;
+    let users = client.request(ask::users()).await?;
     let created = users
         .iter()
         .filter(|user| user.by == name && user.name != name && user.removed_ms.is_none());
@@ -215,16 +213,5 @@ async fn remove(env: &Environment, client: &Client, name: &str) -> Result<Outcom
 }
 
 async fn order(client: &Client, order: Order) -> Result<Vec<User>, CtlError> {
-    let id = RequestId::random();
-    told(client, Request::Order { order, id }).await
-}
-
-async fn told(client: &Client, request: Request) -> Result<Vec<User>, CtlError> {
-    match ask(client, request).await? {
-        Response::Told(told) => match *told {
-            Told::Users(users) => Ok(users),
-            _ => Err(unexpected()),
-        },
-        _ => Err(unexpected()),
-    }
+    Ok(client.request(ask::change_user(order)).await?)
 }

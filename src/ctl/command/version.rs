@@ -13,7 +13,7 @@ pub(crate) async fn run(env: &Environment, all: bool) -> Ended {
     if !all && env.wants_document() {
         return env.print_json(&json!({
             "schema": "isx.version/1", "isxctl": own,
-            "featureLevels": {"oldest": level::BASE, "newest": level::NEWEST}, "protocol": PROTOCOL_NEWEST,
+            "featureLevels": {"oldest": level::SERVED, "newest": level::NEWEST}, "protocol": PROTOCOL_NEWEST,
             "stateFormat": level::STATE_FORMAT, "logFormat": level::LOG_FORMAT,
         }));
     }

@@ -4,13 +4,14 @@ use std::path::Path;
 
 use super::{DevError, file, make_directory, write_file};
 use isx_client::context::Context;
+use isx_durable::first_start;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::member::{Identity, ZONE, check_id, check_label, check_name, id_in, listen_for};
 use isx_protocol::message::Role;
+use isx_security::ca;
 use isx_security::constraints::{Permitted, host_of};
 use isx_security::lives::{LIFE_S_MAX, LIFE_S_MIN, Lives};
-use isx_security::{ca, first_start};
 
 /// A node of a cluster to be.
 #[derive(Debug, Clone, PartialEq, Eq)]

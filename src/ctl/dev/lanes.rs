@@ -2,7 +2,7 @@
 use std::time::{Duration, Instant};
 
 use isx_client::Client;
-use isx_protocol::lanes::{LaneState, LaneStatus};
+use isx_protocol::lanes::LaneState;
 
 use super::{DevError, LocalNode, file, write_file};
 
@@ -38,7 +38,7 @@ pub(crate) async fn wait_until_admitted(client: &Client, limit: Duration) -> boo
         let statuses = client.statuses().await;
         let answers = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
         if answers
-            .flat_map(LaneStatus::all_of)
+            .flat_map(|status| status.lanes.clone())
             .all(|lane| lane.state != LaneState::Waiting)
         {
             return true;

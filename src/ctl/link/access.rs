@@ -4,30 +4,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::unexpected;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use isx_client::Client;
 use isx_protocol::access_list::AccessList;
-use isx_protocol::error::Code;
-use isx_protocol::operator::{Question, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::shard_map::MapView;
 
 /// Nodes without a replica of the directory request news twice a second.
 const SPREADS_WITHIN: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// Empty at feature level 1.
 pub(crate) async fn list(client: &Client) -> Result<AccessList, CtlError> {
-    match client.request(Request::Question(Question::Access)).await {
-        Ok(Response::Told(ref told)) if let Told::Access(list) = &**told => Ok(list.clone()),
-        Ok(_) => Err(unexpected()),
-        Err(error) if error.wire().is_some_and(|error| error.code == Code::ProtocolVersion) => {
-            Ok(AccessList::default())
-        }
-        Err(error) => Err(error.into()),
-    }
+    Ok(client.request(ask::access()).await?)
 }
 
 /// The names of the members whose maps do not get a change in time.
@@ -36,7 +25,7 @@ pub(crate) async fn nodes_behind(client: &Client, has_change: impl Fn(&MapView) 
     members.retain(|node| node.membership.is_member());
     let waits = members.iter().map(|node| async {
         let confirmed = async {
-            while !matches!(client.ask(node.id, Request::Map).await, Ok(Response::Map(map)) if has_change(&map)) {
+            while !client.ask(node.id, ask::map()).await.is_ok_and(|map| has_change(&map)) {
                 sleep(POLL_EVERY).await;
             }
         };

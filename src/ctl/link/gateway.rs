@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use isx_client::{Client, ClientError};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::shard_map::NodeInfo;
 
 /// Each node is asked so much later than the one before. So the same node is found each time, and a dead one costs little.
@@ -28,15 +28,13 @@ pub(crate) async fn list(client: &Client, mut known: Vec<String>, limit: Duratio
         .filter(|node| node.membership.is_member());
     let ask = |node: NodeInfo| {
         let client = client.clone();
-        tokio::spawn(async move { tokio::time::timeout(limit, client.ask(node.id, Request::Gateway)).await })
+        tokio::spawn(async move { tokio::time::timeout(limit, client.ask(node.id, ask::gateway())).await })
     };
     let asked: Vec<_> = members.map(ask).collect();
     let (mut found, mut is_complete) = (Vec::new(), !asked.is_empty());
     for answer in asked {
         match answer.await {
-            Ok(Ok(Ok(Response::Gateway { urls, .. }))) => {
-                found.extend(urls.into_iter().find(|url| url.starts_with("https:")))
-            }
+            Ok(Ok(Ok((urls, ..)))) => found.extend(urls.into_iter().find(|url| url.starts_with("https:"))),
             _ => is_complete = false,
         }
     }
@@ -55,17 +53,13 @@ pub(crate) async fn find(client: &Client, nodes: Vec<NodeInfo>) -> Result<Option
         let client = client.clone();
         asked.spawn(async move {
             tokio::time::sleep(HEAD_START * place.min(2)).await;
-            (client.ask(node.id, Request::Gateway).await, node.name)
+            (client.ask(node.id, ask::gateway()).await, node.name)
         });
     }
     let (mut has_answer, mut failure) = (false, None);
     while let Some(Ok((answer, node))) = asked.join_next().await {
         match answer {
-            Ok(Response::Gateway {
-                urls,
-                login,
-                login_ends_ms,
-            }) if !urls.is_empty() => {
+            Ok((urls, login, login_ends_ms)) if !urls.is_empty() => {
                 return Ok(Some(Gateway {
                     node,
                     urls,

@@ -2,47 +2,35 @@
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::{Cluster, unexpected, why};
+use super::{Cluster, why};
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::render::shell::command;
 use isx_client::{Client, ClientError};
 pub(crate) use isx_health::Handlers;
+use isx_protocol::ask;
 use isx_protocol::change::prefix_range;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{InboxQuery, InboxResponse, InboxSummary, InboxView, LIST_MAX};
+use isx_protocol::inbox::{InboxSummary, InboxView, LIST_MAX};
 use isx_protocol::key::KeyOrder;
-use isx_protocol::level::{self, NodeLevels};
-use isx_protocol::request::{Request, Response};
 
 impl Cluster {
-    /// Asks the nodes that answered before, if their level has handlers.
+    /// Asks the nodes that answered before.
     pub(crate) async fn ask_handlers(&mut self, env: &Environment, client: &Client) {
         let (mut handlers, patience) = (Handlers::default(), self.patience(env));
         let mut forbidden = None;
-        let nodes = self
-            .answered
-            .iter()
-            .filter(|(_, status)| NodeLevels::of(status).active >= level::HANDLERS);
         let relayed = &self.relayed;
-        let asked = nodes.map(|(&node, _)| async move {
+        let asked = self.answered.keys().map(|&node| async move {
             let via = relayed.get(&node).map_or(node, |relay| relay.via);
-            (
-                node,
-                timeout(patience, client.ask(via, Request::HandlerStats(node))).await,
-            )
+            (node, timeout(patience, client.ask(via, ask::handler_stats(node))).await)
         });
         for (node, answer) in join_all(asked).await {
             let failure = match answer {
-                Ok(Ok(response)) => match inbox_response(response) {
-                    Ok(InboxResponse::Stats(stats)) => {
-                        handlers.by_node.insert(node, stats);
-                        continue;
-                    }
-                    _ => unexpected().message,
-                },
-                Ok(Err(error)) if has_code(&error, Code::ProtocolVersion) => continue,
+                Ok(Ok(stats)) => {
+                    handlers.by_node.insert(node, stats);
+                    continue;
+                }
                 Ok(Err(error)) if has_code(&error, Code::Forbidden) => {
                     forbidden = Some(error.into());
                     continue;
@@ -60,39 +48,14 @@ pub(super) fn has_code(error: &ClientError, code: Code) -> bool {
     error.wire().is_some_and(|error| error.code == code)
 }
 
-pub(crate) fn inbox_response(response: Response) -> Result<InboxResponse, CtlError> {
-    match response {
-        Response::Inbox(response) => Ok(*response),
-        _ => Err(unexpected()),
-    }
-}
-
-pub(crate) fn query(service: &str, key: &str, query: InboxQuery) -> Request {
-    Request::Inbox {
-        service: service.to_owned(),
-        key: key.to_owned(),
-        query,
-    }
-}
-
-/// An entity's timers and inbox, with at most `limit` messages. Empty at feature level 1.
+/// An entity's timers and inbox, with at most `limit` messages.
 pub(crate) async fn inbox(client: &Client, service: &str, key: &str, limit: u32) -> Result<InboxView, CtlError> {
-    match client.request(query(service, key, InboxQuery::Show { limit })).await {
-        Err(error) if has_code(&error, Code::ProtocolVersion) => Ok(InboxView::default()),
-        answer => match inbox_response(answer?)? {
-            InboxResponse::View(view) => Ok(view),
-            _ => Err(unexpected()),
-        },
-    }
+    Ok(client.request(ask::inbox(service, key, limit)).await?)
 }
 
-/// What the first message of an inbox is doing. `None` if it has left, or if the shard cannot say, as below feature level 3.
+/// What the first message of an inbox is doing. `None` if it has left, or if the shard cannot say.
 pub(crate) async fn progress(client: &Client, service: &str, key: &str, id: RequestId) -> Option<String> {
-    let answer = client.request(query(service, key, InboxQuery::Progress { request: id }));
-    match inbox_response(answer.await.ok()?) {
-        Ok(InboxResponse::Progress(progress)) => progress.map(|progress| progress.cause),
-        _ => None,
-    }
+    Some(client.request(ask::progress(service, key, id)).await.ok()??.cause)
 }
 
 /// Refuses a user whose scope has only a part of the service. The nodes omit such a service's figures, which would look like zeros.
@@ -107,7 +70,7 @@ pub(crate) async fn require_whole_service(client: &Client, service: &str) -> Res
     }
 }
 
-/// Visits the inboxes whose keys start with `prefix`, until `visit` returns false. There are none at feature level 1.
+/// Visits the inboxes whose keys start with `prefix`, until `visit` returns false.
 pub(crate) async fn each_inbox(
     client: &Client,
     (service, prefix): (&str, &str),
@@ -121,19 +84,9 @@ pub(crate) async fn each_inbox(
     let range = prefix_range(service, if is_ordered { prefix } else { "" });
     let mut start = Some(range.start);
     while let Some(from) = start {
-        let request = Request::ListInboxes {
-            from,
-            to: range.end.clone(),
-            only_parked,
-            limit: LIST_MAX,
-        };
-        let response = match client.request(request).await {
-            Err(error) if has_code(&error, Code::ProtocolVersion) => break,
-            answer => inbox_response(answer?)?,
-        };
-        let InboxResponse::Listed { items, next } = response else {
-            return Err(unexpected());
-        };
+        let (items, next) = client
+            .request(ask::list_inboxes(from, range.end.clone(), only_parked, LIST_MAX))
+            .await?;
         if !items
             .into_iter()
             .filter(|item| item.key.starts_with(prefix))

@@ -5,14 +5,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Cluster, NODE_LIMIT, ask, unexpected, why};
+use super::{Cluster, NODE_LIMIT, unexpected, why};
 use crate::environment::Environment;
 use crate::error::CtlError;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::events::{ClusterEvent, EventFilter};
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::{Inspected, Setting, Topic};
-use isx_protocol::operator::{Question, Told};
 use isx_protocol::request::{Request, Response};
 
 /// What each node has answered, or why it has not.
@@ -57,14 +57,15 @@ impl Cluster {
 
     /// The settings of the nodes that answer in time.
     pub(super) async fn ask_settings(&self, env: &Environment, client: &Client) -> BTreeMap<NodeId, Vec<Setting>> {
-        let ask =
-            async |node| match timeout(self.patience(env), client.ask(node, Request::Inspect(Topic::Config))).await {
-                Ok(Ok(Response::Inspected(inspected))) => match *inspected {
-                    Inspected::Config(settings) => Some((node, settings)),
-                    _ => None,
-                },
-                _ => None,
-            };
+        let ask = async |node| {
+            Some((
+                node,
+                timeout(self.patience(env), client.ask(node, ask::config()))
+                    .await
+                    .ok()?
+                    .ok()?,
+            ))
+        };
         let answers = futures_util::future::join_all(self.reached_directly().into_iter().map(ask)).await;
         answers.into_iter().flatten().collect()
     }
@@ -82,11 +83,5 @@ impl Cluster {
 
 /// The latest events that pass a filter, oldest first.
 pub(crate) async fn events(client: &Client, filter: EventFilter) -> Result<Vec<ClusterEvent>, CtlError> {
-    match ask(client, Request::Question(Question::Events(filter))).await? {
-        Response::Told(told) => match *told {
-            Told::Events(events) => Ok(events),
-            _ => Err(unexpected()),
-        },
-        _ => Err(unexpected()),
-    }
+    Ok(client.request(ask::events(filter)).await?)
 }

@@ -12,8 +12,8 @@ use crate::environment::Environment;
 use crate::error::CtlError;
 use isx_client::Client;
 use isx_health::Survey;
+use isx_protocol::ask;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
-use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::MapView;
 
 /// Enough for a new connection to a distant node.
@@ -81,10 +81,7 @@ fn leader_in(map: &MapView) -> Option<(u64, NodeId)> {
 }
 
 async fn map_of(client: &Client, node: NodeId, limit: Duration) -> Option<MapView> {
-    match timeout(limit, client.ask(node.host(), Request::Map)).await {
-        Ok(Ok(Response::Map(map))) => Some(map),
-        _ => None,
-    }
+    timeout(limit, client.ask(node.host(), ask::map())).await.ok()?.ok()
 }
 
 fn keep_newer(map: &mut MapView, other: MapView) {

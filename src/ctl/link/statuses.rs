@@ -11,9 +11,10 @@ use crate::render::text::now_ms;
 use crate::screen::waiting;
 use isx_client::{Client, ClientError};
 use isx_health::Relay;
+use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::id::NodeId;
-use isx_protocol::request::{NodeStatus, Request, Response};
+use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::NodeInfo;
 
 /// A peer that has not heard a node for longer is not asked. Unit: ms.
@@ -88,11 +89,5 @@ pub(crate) async fn clock_ahead_ms(client: &Client) -> Option<u64> {
 }
 
 async fn status_of(client: &Client, via: NodeId, node: NodeId, limit: Duration) -> Option<NodeStatus> {
-    let answer = timeout(limit, client.ask(via, Request::StatusOf(node))).await.ok()?;
-    let Response::Status(mut status) = answer.ok()? else {
-        return None;
-    };
-    // This request also returns the console's charts.
-    status.counters.retain(|(name, _)| !name.starts_with("timeline."));
-    Some(*status)
+    timeout(limit, client.ask(via, ask::status_of(node))).await.ok()?.ok()
 }

@@ -9,15 +9,14 @@ use serde_json::{Value, json};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{ask, unexpected};
 use crate::operation::start::OpStart;
 use crate::render::shell::command;
 use crate::render::text::{size, span_between, timestamp};
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
 use isx_protocol::op::{Goal, Pace};
-use isx_protocol::operator::{PlanTolerance, PlanView, Question, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::operator::{PlanTolerance, PlanView};
 use isx_security::files::Draft;
 
 /// What is in the file.
@@ -114,18 +113,10 @@ pub(crate) async fn make(
     pace: Option<Pace>,
     at: Option<u64>,
 ) -> Result<PlanView, CtlError> {
-    let question = Question::Plan { goal, pace, at };
-    match ask(client, Request::Question(question)).await? {
-        Response::Told(told) => match *told {
-            Told::Plan(mut plan) => {
-                plan.notes
-                    .extend(super::losses::of_goal(&client.cached_map(), &plan.goal));
-                Ok(*plan)
-            }
-            _ => Err(unexpected()),
-        },
-        _ => Err(unexpected()),
-    }
+    let mut plan = client.request(ask::plan(goal, pace, at)).await?;
+    plan.notes
+        .extend(super::losses::of_goal(&client.cached_map(), &plan.goal));
+    Ok(plan)
 }
 
 /// Shows a plan instead of carrying it out, or writes it to a file.

@@ -6,11 +6,10 @@ use clap::{Args, ValueEnum};
 
 use crate::args::span as span_of;
 use crate::error::CtlError;
-use crate::link::{ask, unexpected};
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::{OpId, RequestId};
 use isx_protocol::op::{Goal, Pace};
-use isx_protocol::request::{Request, Response};
 use isx_protocol::units::{PROTECT_P99, SpanRange};
 
 /// How an operation is started.
@@ -105,17 +104,7 @@ pub(crate) async fn start_op(
     because: &str,
     begin: Begin,
 ) -> Result<OpId, CtlError> {
-    let request = Request::StartOp {
-        goal,
-        pace,
-        protect_p99_us: begin.protect_p99_us,
-        because: because.to_owned(),
-        at: begin.at,
-        undoes: begin.undoes,
-        id: begin.id.unwrap_or_else(RequestId::random),
-    };
-    match ask(client, request).await? {
-        Response::Op(op) => Ok(op.id),
-        _ => Err(unexpected()),
-    }
+    let id = begin.id.unwrap_or_else(RequestId::random);
+    let start = ask::start_op(goal, pace, begin.protect_p99_us, because, begin.at, begin.undoes, id);
+    Ok(client.request(start).await?.id)
 }

@@ -4,22 +4,19 @@ use std::time::{Duration, Instant};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{NODE_LIMIT, ask, unexpected};
+use crate::link::NODE_LIMIT;
 use crate::operation::spread;
 use crate::operation::view::{pace_of, since, view_json};
 use crate::render::shell::command;
 use crate::render::table::Format;
 use crate::render::text::span;
 use isx_client::Client;
-use isx_protocol::id::{OpId, RequestId};
+use isx_protocol::ask;
+use isx_protocol::id::OpId;
 use isx_protocol::op::{Goal, OpAction, OpState, OpView};
-use isx_protocol::request::{Request, Response};
 
 pub(crate) async fn ops(client: &Client, all: bool) -> Result<Vec<OpView>, CtlError> {
-    match ask(client, Request::ListOps { all }).await? {
-        Response::Ops(ops) => Ok(ops),
-        _ => Err(unexpected()),
-    }
+    Ok(client.request(ask::ops(all)).await?)
 }
 
 /// Operations that are not over; `None` where the directory does not say so at once.
@@ -39,9 +36,8 @@ pub(crate) async fn find_op(client: &Client, op: OpId) -> Result<OpView, CtlErro
 }
 
 pub(crate) async fn control(env: &Environment, client: &Client, op: OpId, action: OpAction) -> Ended {
-    let id = RequestId::random();
-    match ask(client, Request::ControlOp { op, action, id }).await? {
-        Response::Op(op) if op.state == OpState::Cancelled => {
+    match client.request(ask::control_op(op, action)).await? {
+        op if op.state == OpState::Cancelled => {
             let shown = settled(client, op.id, env.global.timeout).await?;
             let op = &shown.op;
             env.print_either(
@@ -52,9 +48,8 @@ pub(crate) async fn control(env: &Environment, client: &Client, op: OpId, action
                 ),
             )
         }
-        Response::Op(op) if env.wants_document() => env.print_json(&view_json(&find_op(client, op.id).await?)),
-        Response::Op(op) => env.print(&format!("{}  {}  {}  pace {}\n", op.id, op.goal, op.state, op.pace)),
-        _ => Err(unexpected()),
+        op if env.wants_document() => env.print_json(&view_json(&find_op(client, op.id).await?)),
+        op => env.print(&format!("{}  {}  {}  pace {}\n", op.id, op.goal, op.state, op.pace)),
     }
 }
 

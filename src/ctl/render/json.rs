@@ -69,18 +69,6 @@ pub(crate) fn named(value: &impl serde::Serialize) -> Value {
     renamed(serde_json::to_value(value).unwrap_or_default())
 }
 
-/// Like [`named`], and each field also keeps its Rust name, which release be0e491 printed.
-pub(crate) fn both_spellings(value: &impl serde::Serialize) -> Value {
-    match serde_json::to_value(value).unwrap_or_default() {
-        Value::Object(fields) => fields
-            .into_iter()
-            .flat_map(|(name, value)| [camel(&name), name].map(|name| (name, both_spellings(&value))))
-            .collect(),
-        Value::Array(items) => items.iter().map(both_spellings).collect(),
-        other => other,
-    }
-}
-
 /// The name of a field as documents write it: `disk_free_bytes` is `diskFreeBytes`.
 pub(crate) fn camel(name: &str) -> String {
     let mut parts = name.split('_');

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use isx_protocol::units::{SpanRange, parse_span};
+use isx_protocol::units::SpanRange;
 
 use super::file::Quantity;
 use super::resolver::Resolver;
-use super::{Config, ConfigError, quoted};
+use super::{ConfigError, quoted};
 
 /// Where the gateway listens without TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,18 +31,24 @@ impl PlainHttp {
 
 const GATEWAY_FILES: [&str; 2] = ["http.certificate", "http.key"];
 
-/// Records both paths among the effective settings only, because a released struct cannot gain a field.
-pub(super) fn gateway_files(r: &mut Resolver, base: &Path, given: [Option<String>; 2]) -> Result<(), ConfigError> {
-    let mut missing = Vec::new();
+pub(super) fn gateway_files(
+    r: &mut Resolver,
+    base: &Path,
+    given: [Option<String>; 2],
+) -> Result<Option<[PathBuf; 2]>, ConfigError> {
+    let (mut paths, mut missing) = (Vec::new(), Vec::new());
     for (key, text) in GATEWAY_FILES.into_iter().zip(given) {
         match (r.optional(key, text, String::new())?, r.effective.last_mut()) {
-            (path, Some(setting)) if !path.is_empty() => setting.value = quoted(&base.join(path).to_string_lossy()),
+            (path, Some(setting)) if !path.is_empty() => {
+                setting.value = quoted(&base.join(&path).to_string_lossy());
+                paths.push(base.join(path));
+            }
             _ => missing.push(key),
         }
     }
     match missing[..] {
         [key] => Err(r.wrong(key, "it is missing: set both http.certificate and http.key, or neither")),
-        _ => Ok(()),
+        _ => Ok(paths.try_into().ok()),
     }
 }
 
@@ -50,14 +56,13 @@ const IDLE_TIMEOUT: &str = "http.idle_timeout_s";
 /// A load balancer must close first. The one that waits longest, Google's, does so after 600 seconds.
 const IDLE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(620);
 
-pub(super) fn idle_timeout(r: &mut Resolver, given: Option<Quantity>) -> Result<(), ConfigError> {
+pub(super) fn idle_timeout(r: &mut Resolver, given: Option<Quantity>) -> Result<Duration, ConfigError> {
     r.span(
         IDLE_TIMEOUT,
         given,
         IDLE_TIMEOUT_DEFAULT,
         SpanRange::new(1_000, 86_400_000),
     )
-    .map(drop)
 }
 
 /// Precedes the section that `isxd join` writes for an inherited gateway.
@@ -74,43 +79,8 @@ pub(super) fn without_replaced_section(text: &str) -> Cow<'_, str> {
     }
 }
 
-impl Config {
-    /// How long the gateway keeps a connection that has no request.
-    pub fn http_idle_timeout(&self) -> Duration {
-        let setting = self.effective.iter().find(|setting| setting.key == IDLE_TIMEOUT);
-        let given = setting.and_then(|setting| match setting.value.parse() {
-            Ok(seconds) => Some(Duration::from_secs(seconds)),
-            Err(_) => parse_span(setting.value.trim_matches('"')).ok(),
-        });
-        given.unwrap_or(IDLE_TIMEOUT_DEFAULT)
-    }
-
-    /// The operator's certificate chain and key for the gateway.
-    pub fn gateway_files(&self) -> Option<[PathBuf; 2]> {
-        let [chain, key] = GATEWAY_FILES.map(|key| {
-            let value: toml::Value = self
-                .effective
-                .iter()
-                .find(|setting| setting.key == key)?
-                .value
-                .parse()
-                .ok()?;
-            value.as_str().filter(|path| !path.is_empty()).map(PathBuf::from)
-        });
-        Some([chain?, key?])
-    }
-}
-
-/// The address of the collector for traces; `None` for an empty text.
-pub(super) fn collector(text: &str) -> Result<Option<SocketAddr>, String> {
-    match text.is_empty() || cfg!(feature = "otlp") {
-        true => loopback(text),
-        false => Err("this isxd cannot export traces; build it with `--features otlp`".to_owned()),
-    }
-}
-
 /// `None` for an empty text.
-fn loopback(text: &str) -> Result<Option<SocketAddr>, String> {
+pub(super) fn loopback(text: &str) -> Result<Option<SocketAddr>, String> {
     match text.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_loopback() => Ok(Some(address)),
         _ if text.is_empty() => Ok(None),

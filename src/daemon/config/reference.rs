@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{Config, Source};
 use isx_protocol::inspection::Setting;
-use isx_protocol::settings::{daemon_keys, variable};
+use isx_protocol::settings::{DAEMON_KEYS, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
 pub(super) const KEYS: [(&str, &str); 34] = [
@@ -175,7 +175,7 @@ pub fn reference() -> String {
     let mut section = "";
     assert_eq!(
         BTreeSet::from(KEYS.map(|(key, _)| key)),
-        daemon_keys().copied().collect(),
+        DAEMON_KEYS.iter().copied().collect(),
         "each key has a line"
     );
     for (setting, (key, says)) in config.effective.iter().zip(KEYS) {

@@ -1,7 +1,6 @@
 //! What a node is told when it is made, and a new cluster with it.
 use std::collections::BTreeSet;
 
-use crate::planted::Planted;
 use isx_protocol::id::{ClusterId, KeyHash, NodeId};
 use isx_protocol::operator::SkippedEntry;
 use isx_protocol::shard_map::NodeInfo;
@@ -74,9 +73,6 @@ pub struct NodeConfig {
     pub scrub_every: Span,
     /// Entries that take no effect, beside those that the directory knows: how one gets past an entry of the directory itself.
     pub skips: BTreeSet<SkippedEntry>,
-    /// Ignored.
-    #[doc(hidden)]
-    pub planted: Planted,
 }
 
 /// How eagerly replicas sleep.

@@ -1,5 +1,6 @@
 //! A cluster without faults, driven by hand: what the core does when nothing goes wrong. What goes wrong is the
 //! simulator's.
+use isx_protocol::request::ListContent;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 
 use super::effect::{Effect, Effects};
 use super::input::{Input, SessionId};
-use super::node::{Node, Planted, ServiceConfig};
+use super::node::{Node, ServiceConfig};
 use crate::config::{Hibernation, NodeConfig};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, Proof, WireError};
@@ -153,7 +154,6 @@ mod histories;
 mod index_updates;
 mod indexes;
 mod joining;
-mod lanes;
 mod large_plans;
 mod leases;
 mod levels;
@@ -232,7 +232,6 @@ fn config(founder: &NodeInfo, founders: &[NodeInfo], conducts: bool) -> NodeConf
         verify_every: Span::secs(3_600),
         scrub_every: Span::secs(3_600),
         skips: Default::default(),
-        planted: Planted::default(),
     }
 }
 
@@ -445,13 +444,16 @@ impl Cluster {
         let condition = Condition::Always;
         self.ask(
             node,
-            Request::Write(Write {
-                service: "campaign".into(),
-                key: key.into(),
-                id: RequestId(id),
-                condition,
-                change,
-            }),
+            Request::write(
+                Write {
+                    service: "campaign".into(),
+                    key: key.into(),
+                    id: RequestId(id),
+                    condition,
+                    change,
+                },
+                None,
+            ),
         )
     }
 
@@ -463,7 +465,7 @@ impl Cluster {
                 from: from.clone(),
                 to: to.clone(),
                 limit: 2,
-                documents: true,
+                content: ListContent::Documents,
             };
             match self.ask(node, request) {
                 Response::Listed { items, next } => {
@@ -595,7 +597,7 @@ fn refusals_change_nothing_and_say_why() {
             condition: Condition::Always,
             change,
         };
-        match cluster.ask(1, Request::Write(write)) {
+        match cluster.ask(1, Request::write(write, None)) {
             Response::Error(error) => error.code,
             other => panic!("{other:?}"),
         }

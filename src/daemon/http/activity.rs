@@ -10,13 +10,14 @@ use serde_json::{Value, json};
 use super::Node;
 use super::call::{Call, json, name_of};
 use super::delivery::Lookups;
-use super::entity::{Answer, unexpected};
+use super::entity::Answer;
 use super::problem::Problem;
 use super::target::Target;
 use isx_protocol::activity::{self, Body, PartnerView, Rejection};
+use isx_protocol::ask;
 use isx_protocol::key::{Position, check_service};
 use isx_protocol::outcome;
-use isx_protocol::request::{Change, Request, Response};
+use isx_protocol::request::Change;
 use isx_protocol::reservation::Reservation;
 use isx_protocol::schema::document::Document;
 use isx_protocol::tentative::Tentative;
@@ -116,17 +117,8 @@ pub(super) fn decide(number: &str, verb: &str, body: &[u8]) -> Result<Change, Pr
 
 pub(super) async fn messages(call: &mut Call<'_, impl Node>, service: &str, key: &str, target: &Target) -> Answer {
     let [next] = target.parameters(["continue"])?;
-    let request = Request::Activities {
-        service: service.to_owned(),
-        key: key.to_owned(),
-        with: None,
-        after: next.map(position).transpose()?,
-        limit: PARTNERS,
-    };
-    let view = match call.ask(request).await? {
-        Response::Activities(view) => view,
-        other => return Err(unexpected(&other)),
-    };
+    let after = next.map(position).transpose()?;
+    let view = call.ask(ask::activities(service, key, None, after, PARTNERS)).await?;
     let told = json!({
         "pending": view.outstanding,
         "partners": view.pairs.iter().map(partner).collect::<Value>(),

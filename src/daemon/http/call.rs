@@ -14,6 +14,7 @@ use super::body::{Body, Held};
 use super::problem::Problem;
 use super::retries::Retries;
 use super::{Node, target};
+use isx_protocol::ask::Ask;
 use isx_protocol::error::{Class, Code, Knowledge, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::InboxQuery;
@@ -145,7 +146,20 @@ impl<'a, N: Node> Call<'a, N> {
     }
 
     /// Asks the node, and again while it is told that this is worth it.
-    pub(super) async fn ask(&mut self, request: Request) -> Result<Response, Problem> {
+    pub(super) async fn ask<T>(&mut self, ask: impl Into<Ask<T>>) -> Result<T, Problem> {
+        let Ask { request, read } = ask.into();
+        let (name, may_change) = (request.call().name, request.may_change());
+        read(self.exchange(request).await?).ok_or_else(|| {
+            tracing::error!("an answer over HTTP does not fit its request {name}");
+            let problem = Problem::refused(WireError::new(
+                Code::Internal,
+                "the node's answer does not fit the request",
+            ));
+            if may_change { problem.may_be_done() } else { problem }
+        })
+    }
+
+    async fn exchange(&mut self, request: Request) -> Result<Response, Problem> {
         let mut known = Knowledge::default();
         let mut retries = Retries::new(self.node, &request, self.began);
         let is_write = request.is_remembered();
@@ -177,8 +191,8 @@ impl<'a, N: Node> Call<'a, N> {
     }
 
     /// The same for an answer that does not go to the caller. It is not held: a session with many unsent bytes gets no further answers.
-    pub(super) async fn look(&mut self, request: Request) -> Result<Response, Problem> {
-        self.ask(request).await.inspect(|_| self.drop_latest())
+    pub(super) async fn look<T>(&mut self, ask: impl Into<Ask<T>>) -> Result<T, Problem> {
+        self.ask(ask).await.inspect(|_| self.drop_latest())
     }
 
     /// The latest answer no longer counts against the caller.
@@ -291,20 +305,20 @@ impl<'a, N: Node> Call<'a, N> {
 fn attempt(request: &Request, since: Instant) -> Request {
     let mut attempt = request.clone();
     let wait_ms = match &mut attempt {
-        Request::Pull(pull) | Request::PullAssignments { pull, .. } => &mut pull.wait_ms,
+        Request::Pull { pull, .. } => &mut pull.wait_ms,
         Request::Inbox {
             query: InboxQuery::Reply { wait_ms, .. },
             ..
         } => wait_ms,
-        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
-            match &mut write.change {
-                Change::Inbox(change) => match change.wait_ms_mut() {
-                    Some(wait_ms) => wait_ms,
-                    None => return attempt,
-                },
-                _ => return attempt,
-            }
-        }
+        Request::Write {
+            write, dry_run: false, ..
+        } => match &mut write.change {
+            Change::Inbox(change) => match change.wait_ms_mut() {
+                Some(wait_ms) => wait_ms,
+                None => return attempt,
+            },
+            _ => return attempt,
+        },
         _ => return attempt,
     };
     *wait_ms = wait_ms.saturating_sub(since.elapsed().as_millis() as u32);

@@ -58,10 +58,7 @@ async fn nodes(node: &impl Node, map: &MapView) -> Value {
     }
     for answer in console::ask_all(node, &questions).await {
         if let Response::Status(status) = answer {
-            known.insert(
-                status.node,
-                (status.gateway().map(str::to_owned), Some(now + FRESH_FOR)),
-            );
+            known.insert(status.node, (status.gateway.clone(), Some(now + FRESH_FOR)));
         }
     }
     let describe =

@@ -4,13 +4,14 @@ use serde_json::{Value, json};
 
 use super::Node;
 use super::call::{Call, json, name_of};
-use super::entity::{self, Answer, unexpected};
+use super::entity::{self, Answer};
 use super::problem::Problem;
 use super::target::Target;
+use isx_protocol::ask;
 use isx_protocol::error::{Code, Proof, WireError};
 use isx_protocol::id::base32;
 use isx_protocol::key::{Position, check_entity_key, check_service};
-use isx_protocol::request::{CHILDREN_PER_ANSWER, Request, Response};
+use isx_protocol::request::CHILDREN_PER_ANSWER;
 use isx_protocol::tentative::{LedgerItem, LedgerPage, LedgerPool};
 use isx_protocol::units::instant_text;
 
@@ -37,10 +38,7 @@ pub(super) async fn details(call: &mut Call<'_, impl Node>, service: &str, key: 
 async fn is_rebuilding(call: &mut Call<'_, impl Node>, service: &str) -> Result<bool, Problem> {
     // This sorts after every service, so the answer has no shards.
     let from = Position::new("~", "");
-    match call.look(Request::MapFrom { from }).await? {
-        Response::Map(map) => Ok(map.policy.is_relinking(service)),
-        other => Err(unexpected(&other)),
-    }
+    Ok(call.look(ask::map_from(from)).await?.policy.is_relinking(service))
 }
 
 fn pool(pool: &LedgerPool) -> Value {
@@ -83,16 +81,8 @@ async fn ledger_page(
     let checked = check_service(service).and_then(|()| check_entity_key(key));
     checked.map_err(|error| Problem::bad_request(error.to_string()))?;
     let from = Position::new(service, key);
-    let request = Request::Ledger {
-        to: from.successor(),
-        from,
-        resume: resume.into(),
-        limit,
-    };
-    match call.ask(request).await? {
-        Response::Ledger(page) => Ok(*page),
-        other => Err(unexpected(&other)),
-    }
+    let to = from.successor();
+    call.ask(ask::ledger(from, to, resume.into(), limit)).await
 }
 
 pub(super) async fn children(
@@ -106,16 +96,9 @@ pub(super) async fn children(
     call.drop_latest();
     let child_service = child_service(call, service, relation).await?;
     let rebuilding = is_rebuilding(call, service).await?;
-    let request = Request::Children {
-        service: service.to_owned(),
-        key: key.to_owned(),
-        relation: relation.to_owned(),
-        after: after.unwrap_or_default().to_owned(),
-    };
-    let children = match call.ask(request).await? {
-        Response::Children(children) => children,
-        other => return Err(unexpected(&other)),
-    };
+    let children = call
+        .ask(ask::children(service, key, relation, after.unwrap_or_default()))
+        .await?;
     let items: Value = children
         .iter()
         .map(|child| json!({"key": child.key, "attached": child.attached}))
@@ -126,15 +109,7 @@ pub(super) async fn children(
 }
 
 async fn child_service(call: &mut Call<'_, impl Node>, service: &str, relation: &str) -> Result<String, Problem> {
-    let records = match call
-        .look(Request::ShowSchemas {
-            service: Some(service.to_owned()),
-        })
-        .await?
-    {
-        Response::Schemas(records) => records,
-        other => return Err(unexpected(&other)),
-    };
+    let records = call.look(ask::schemas(Some(service))).await?;
     let schema = records.first().and_then(|record| record.schema.parse().ok());
     let relations = schema.map(|schema| schema.children).unwrap_or_default();
     let found = relations.iter().find(|known| known.field == relation);
@@ -153,23 +128,17 @@ async fn child_service(call: &mut Call<'_, impl Node>, service: &str, relation: 
 /// The first answer to a write. In an error, `outcome` is about that write.
 pub(super) async fn request(call: &mut Call<'_, impl Node>, service: &str, key: &str, idempotency_key: &str) -> Answer {
     let id = call.id_of(idempotency_key)?;
-    let request = Request::ShowRequest {
-        service: service.to_owned(),
-        key: key.to_owned(),
-        id,
-    };
-    match call.ask(request).await {
-        Ok(Response::Request(Some(written))) => Ok(json(
+    match call.ask(ask::show_request(service, key, id)).await {
+        Ok(Some(written)) => Ok(json(
             StatusCode::OK,
             format!("{{{}}}\n", entity::written_members(service, &written)),
         )),
-        Ok(Response::Request(None)) => {
+        Ok(None) => {
             let text = format!(
                 "{service}/{key} does not remember {id}: the write has not arrived, or is more than ten minutes old"
             );
             Err(Problem::refused(WireError::new(Code::NotFound, text)).may_be_done())
         }
-        Ok(other) => Err(unexpected(&other).may_be_done()),
         Err(refusal) if refusal.code().proof() == Proof::Never => Err(refusal),
         Err(problem) => Err(problem.may_be_done()),
     }

@@ -15,12 +15,13 @@ use super::options::WriteOptions;
 use super::problem::Problem;
 use super::target::Target;
 use super::{Node, delivery, list};
+use isx_protocol::ask;
 use isx_protocol::change::{Trace, Version};
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::generation::is_first_version;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Condition, Entity, Request, Response, Write, Written};
+use isx_protocol::request::{Change, Condition, Entity, Response, Write, Written};
 use isx_protocol::units::instant_text;
 
 /// What a patch has to be (RFC 7396).
@@ -68,17 +69,10 @@ pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str
 
 /// Fails with 404 if there is no such entity.
 pub(super) async fn read(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Result<Entity, Problem> {
-    let request = Request::Get {
-        service: service.to_owned(),
-        key: key.to_owned(),
-    };
-    match call.ask(request).await? {
-        Response::Entity(entity) => entity.ok_or_else(|| {
-            let text = format!("there is no `{key}` in {service}");
-            Problem::refused(WireError::new(Code::NotFound, text))
-        }),
-        other => Err(unexpected(&other)),
-    }
+    call.ask(ask::get(service, key)).await?.ok_or_else(|| {
+        let text = format!("there is no `{key}` in {service}");
+        Problem::refused(WireError::new(Code::NotFound, text))
+    })
 }
 
 /// An entity as the members of a JSON object. They are text, so that numbers in the document keep their spelling.
@@ -192,14 +186,12 @@ pub(super) async fn apply(
 ) -> Result<(Written, String), Problem> {
     let (service, change) = (write.service.clone(), write.change.clone());
     let request = match is_dry_run {
-        true => Request::TryWrite(write),
-        false => Request::write(write, call.span()).with_chosen_id(),
+        true => ask::try_write(write),
+        false => ask::write(write, call.span()).with_chosen_id(),
     };
-    let (written, document) = match call.look(request).await? {
-        Response::Written(written) => (written, None),
-        Response::Committed(committed) => (committed.written, Some(committed.document)),
-        other => return Err(unexpected(&other).may_be_done()),
-    };
+    let committed = call.look(request).await?;
+    let wants_document = matches!(&change, Change::Commit(commit) if commit.returns());
+    let (written, document) = (committed.written, wants_document.then_some(committed.document));
     let mut members = written_members(&service, &written);
     if let Some(document) = document {
         members += ",\"document\":";
@@ -227,12 +219,8 @@ async fn apply_at_any(
     versions: &[u64],
     is_dry_run: bool,
 ) -> Result<(Written, String), Problem> {
-    let request = Request::Get {
-        service: write.service.clone(),
-        key: write.entity_key(),
-    };
     let mut candidates = versions.to_vec();
-    if let Response::Entity(Some(entity)) = call.look(request).await? {
+    if let Some(entity) = call.look(ask::get(&write.service, &write.entity_key())).await? {
         candidates.sort_by_key(|&version| version == entity.version);
     }
     loop {
@@ -276,14 +264,7 @@ pub(super) fn written_members(service: &str, written: &Written) -> String {
 }
 
 pub(super) async fn history(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Answer {
-    let request = Request::History {
-        service: service.to_owned(),
-        key: key.to_owned(),
-    };
-    let mut history = match call.ask(request).await? {
-        Response::History(history) => history,
-        other => return Err(unexpected(&other)),
-    };
+    let mut history = call.ask(ask::history(service, key)).await?;
     let entity = Position::new(service, key);
     isx_protocol::outcome::verify_history(&mut delivery::Lookups::brief(call), &entity, &mut history).await;
     let versions: Vec<Value> = history.versions.iter().map(version).collect();

@@ -12,6 +12,7 @@ use super::call::Call;
 use super::entity::unexpected;
 use super::list::{BYTES_ENOUGH, Page, bad_continuation};
 use super::problem::Problem;
+use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::query::{self, Failure, IndexCache, Query, Reader};
 use isx_protocol::request::{Entity, Request, Response};
@@ -58,13 +59,9 @@ impl<N: Node> Reader for Gateway<'_, '_, N> {
     }
 
     async fn get_all(&mut self, service: &str, keys: Vec<String>) -> Result<Vec<(String, Entity)>, Problem> {
-        let get = |key: &str| Request::Get {
-            service: service.to_owned(),
-            key: key.to_owned(),
-        };
         let mut reads = JoinSet::new();
         for key in keys {
-            let (node, request) = (self.call.node().clone(), get(&key));
+            let (node, request) = (self.call.node().clone(), ask::get(service, &key).request);
             reads.spawn(async move { (key, node.ask(request, FIRST_ATTEMPT_MS).await) });
         }
         let (mut found, mut failed) = (Vec::new(), Vec::new());
@@ -81,10 +78,8 @@ impl<N: Node> Reader for Gateway<'_, '_, N> {
             }
         }
         for key in failed {
-            match self.call.look(get(&key)).await? {
-                Response::Entity(entity) => found.extend(entity.map(|entity| (key, entity))),
-                other => return Err(unexpected(&other)),
-            }
+            let entity = self.call.look(ask::get(service, &key)).await?;
+            found.extend(entity.map(|entity| (key, entity)));
         }
         Ok(found)
     }

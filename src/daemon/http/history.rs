@@ -5,35 +5,18 @@ use serde_json::json;
 
 use super::Node;
 use super::call::{Call, json};
-use super::entity::{Answer, unexpected};
+use super::entity::Answer;
 use super::options::parse;
 use super::problem::Problem;
 use super::target::Target;
+use isx_protocol::ask;
 use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::history::json::{Object, array, entry};
-use isx_protocol::history::wire::{HistoryQuery, HistoryResponse};
 use isx_protocol::history::{At, ENTRIES_MAX};
-use isx_protocol::request::{Request, Response};
 use isx_protocol::units::instant_text;
 
 /// The default size of a timeline's page.
 pub(super) const LIMIT: u32 = 100;
-
-async fn ask(call: &mut Call<'_, impl Node>, request: Request) -> Result<HistoryResponse, Problem> {
-    match call.ask(request).await? {
-        Response::Retained(response) => Ok(*response),
-        other => Err(unexpected(&other)),
-    }
-}
-
-async fn read(
-    call: &mut Call<'_, impl Node>,
-    (service, key): (&str, &str),
-    query: HistoryQuery,
-) -> Result<HistoryResponse, Problem> {
-    let (service, key) = (service.to_owned(), key.to_owned());
-    ask(call, Request::Retained { service, key, query }).await
-}
 
 pub(super) async fn at_time(call: &mut Call<'_, impl Node>, entity: (&str, &str), time: &str) -> Answer {
     revision(call, entity, At::parse_time(time).map_err(Problem::bad_request)?).await
@@ -45,10 +28,7 @@ pub(super) async fn at_version(call: &mut Call<'_, impl Node>, entity: (&str, &s
 }
 
 async fn revision(call: &mut Call<'_, impl Node>, (service, key): (&str, &str), at: At) -> Answer {
-    let revision = match read(call, (service, key), HistoryQuery::Revision(at)).await? {
-        HistoryResponse::Revision(revision) => revision,
-        other => return Err(unexpected(&other.into())),
-    };
+    let revision = call.ask(ask::revision(service, key, at)).await?;
     let Some(document) = &revision.document else {
         let text = revision.absence(&format!("{service}/{key}"), at);
         return Err(Problem::refused(WireError::new(Code::NotFound, text)));
@@ -70,15 +50,10 @@ pub(super) async fn timeline(call: &mut Call<'_, impl Node>, (service, key): (&s
     }
     let with_documents = parse("documents", documents, "true or false")?.unwrap_or(false);
     let with_diff = parse("diff", diff, "true or false")?.unwrap_or(false);
-    let query = HistoryQuery::Timeline {
-        before: parse("continue", before, "the id of an entry")?,
-        limit,
-        documents: with_documents || with_diff,
-    };
-    let page = match read(call, (service, key), query).await? {
-        HistoryResponse::Timeline(page) => page,
-        other => return Err(unexpected(&other.into())),
-    };
+    let before = parse("continue", before, "the id of an entry")?;
+    let page = call
+        .ask(ask::timeline(service, key, before, limit, with_documents || with_diff))
+        .await?;
     let members = json!({
         "service": service, "key": key, "version": page.version, "reachesBackTo": instant_text(page.reaches_ms),
         "continue": page.next.map(|id| id.to_string()),
@@ -97,15 +72,8 @@ pub(super) async fn erase(call: &mut Call<'_, impl Node>, (service, key): (&str,
     }
     let (mut next, mut erased) = (Some(Bytes::new()), 0);
     while let Some(resume) = next {
-        let request = Request::EraseHistory {
-            service: service.to_owned(),
-            key: key.to_owned(),
-            resume,
-            id: call.id,
-        };
-        match ask(call, request).await {
-            Ok(HistoryResponse::Erased { entries, resume }) => (next, erased) = (resume, erased + entries),
-            Ok(other) => return Err(unexpected(&other.into())),
+        match call.ask(ask::erase_history(service, key, resume, call.id)).await {
+            Ok((entries, resume)) => (next, erased) = (resume, erased + entries),
             Err(problem) if erased > 0 || problem.code().class() != Class::Refused => return Err(problem.may_be_done()),
             Err(problem) => return Err(problem),
         }

@@ -9,16 +9,16 @@ use serde_json::{Value, json};
 use super::Node;
 use super::call::{Call, address_of, json, name_of};
 use super::condition::Precondition;
-use super::entity::{self, Answer, unexpected};
+use super::entity::{self, Answer};
 use super::problem::Problem;
 use super::target::Target;
+use isx_protocol::ask::{self, Ask};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{
-    CANCELLED, CallState, InboxMessage, InboxQuery, InboxResponse, InboxView, InboxWrite, LIST_MAX, Origin, TimerView,
-    WAIT_MS_MAX,
+    CANCELLED, CallState, InboxMessage, InboxView, InboxWrite, LIST_MAX, Origin, TimerView, WAIT_MS_MAX,
 };
-use isx_protocol::request::{Condition, Request, Response, Write};
+use isx_protocol::request::{Condition, Write};
 use isx_protocol::timer::Schedule;
 use isx_protocol::units::{instant_text, millis};
 
@@ -66,7 +66,7 @@ pub(super) async fn call(
         condition: Condition::Always,
         change: change.into(),
     };
-    let state = ask_state(call, Request::write(write, call.span()).with_chosen_id()).await?;
+    let state = call.ask(ask::call(write, call.span()).with_chosen_id()).await?;
     let explains = call.preferred_wait() != Some(Duration::ZERO);
     answer(call, (service, key), (call.id, state), until, explains).await
 }
@@ -99,7 +99,7 @@ pub(super) async fn cancel(
         id: RequestId::unnumbered(fastrand::u128(..)),
         ..Write::new(service, key, InboxWrite::Cancel { request }.into())
     };
-    match ask_state(call, Request::Write(write)).await? {
+    match call.ask(ask::call(write, None)).await? {
         CallState::Refused(reason) if reason == CANCELLED => Ok(json(
             StatusCode::OK,
             format!("{{\"request\":\"{request}\",\"state\":\"cancelled\"}}\n"),
@@ -110,9 +110,9 @@ pub(super) async fn cancel(
 
 /// The members that say why a call is still queued. There are none if its leader does not say so promptly.
 async fn progress(call: &mut Call<'_, impl Node>, entity: (&str, &str), request: RequestId) -> String {
-    let asked = ask(call, query(entity, InboxQuery::Progress { request }));
+    let asked = call.ask(ask::progress(entity.0, entity.1, request));
     match Box::pin(tokio::time::timeout(PROGRESS_LIMIT, asked)).await {
-        Ok(Ok(InboxResponse::Progress(Some(progress)))) => {
+        Ok(Ok(Some(progress))) => {
             format!(r#","cause":{},"parked":{}"#, json!(progress.cause), progress.is_parked)
         }
         _ => String::new(),
@@ -123,7 +123,7 @@ pub(super) async fn outcome(call: &mut Call<'_, impl Node>, entity: (&str, &str)
     let id = call.id_of(id)?;
     let until = call.extend_limit(call.preferred_wait().unwrap_or_default().min(WAIT_MAX));
     // A failed lookup says nothing about the call.
-    let state = ask_state(call, reply_query(entity, id, until)).await;
+    let state = call.ask(reply_query(entity, id, until)).await;
     answer(call, entity, (id, state.map_err(Problem::may_be_done)?), until, true).await
 }
 
@@ -137,7 +137,7 @@ async fn answer(
     // A leader that steps down answers its callers early.
     while state == CallState::Queued && Instant::now() + WAIT_MIN < until {
         tokio::time::sleep(PAUSE).await;
-        let asked = ask_state(call, reply_query((service, key), id, until));
+        let asked = call.ask(reply_query((service, key), id, until));
         match Box::pin(tokio::time::timeout_at(until.into(), asked)).await {
             Ok(Ok(later)) => state = later,
             _ => break,
@@ -179,38 +179,12 @@ fn millis_until(until: Instant) -> u32 {
     until.saturating_duration_since(Instant::now()).as_millis() as u32
 }
 
-pub(super) fn query((service, key): (&str, &str), query: InboxQuery) -> Request {
-    Request::Inbox {
-        service: service.to_owned(),
-        key: key.to_owned(),
-        query,
-    }
-}
-
-pub(super) fn reply_query(entity: (&str, &str), request: RequestId, until: Instant) -> Request {
-    let wait_ms = millis_until(until);
-    query(entity, InboxQuery::Reply { request, wait_ms })
-}
-
-pub(super) async fn ask(call: &mut Call<'_, impl Node>, request: Request) -> Result<InboxResponse, Problem> {
-    match call.ask(request).await? {
-        Response::Inbox(answer) => Ok(*answer),
-        other => Err(unexpected(&other).may_be_done()),
-    }
-}
-
-pub(super) async fn ask_state(call: &mut Call<'_, impl Node>, request: Request) -> Result<CallState, Problem> {
-    match ask(call, request).await? {
-        InboxResponse::Call(state) => Ok(state),
-        other => Err(unexpected(&other.into()).may_be_done()),
-    }
+pub(super) fn reply_query(entity: (&str, &str), request: RequestId, until: Instant) -> Ask<CallState> {
+    ask::reply(entity.0, entity.1, request, millis_until(until))
 }
 
 async fn view(call: &mut Call<'_, impl Node>, entity: (&str, &str), limit: u32) -> Result<InboxView, Problem> {
-    match ask(call, query(entity, InboxQuery::Show { limit })).await? {
-        InboxResponse::View(view) => Ok(view),
-        other => Err(unexpected(&other.into())),
-    }
+    call.ask(ask::inbox(entity.0, entity.1, limit)).await
 }
 
 pub(super) async fn inbox(call: &mut Call<'_, impl Node>, entity: (&str, &str), target: &Target) -> Answer {

@@ -14,12 +14,12 @@ use super::entity::unexpected;
 use super::problem::Problem;
 use super::target::{Target, encode};
 use super::{find, options};
+use isx_protocol::grammar;
 use isx_protocol::listing::{Listing, bind, scope};
 use isx_protocol::query::Query;
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Response};
 use isx_protocol::schema::document::Document;
 use isx_protocol::units::instant_text;
-use isx_protocol::{grammar, level};
 
 /// No further shard is asked behind so many bytes of documents: its answer may have twice as many. Unit: bytes.
 pub(super) const BYTES_ENOUGH: usize = 256 << 10;
@@ -106,9 +106,7 @@ async fn page(call: &mut Call<'_, impl Node>, query: &Query) -> Result<Page, Pro
             break;
         }
     }
-    // Another node may get the continuation, and an older one could not read a bound one.
-    let binds = call.node().required_level() >= level::ONE_GRAMMAR;
-    let scope = if binds { scope(prefix, from, to) } else { String::new() };
+    let scope = scope(prefix, from, to);
     Ok(Page {
         items: found,
         next: listing.continuation("").map(|token| bind(token, &scope)),

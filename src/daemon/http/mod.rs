@@ -60,6 +60,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Response as HttpResponse, StatusCode, Uri, Version};
 
 use crate::metrics::Outcome;
+use isx_protocol::ask;
 use isx_protocol::codec::DOCUMENT_BYTES_MAX;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{ClusterId, NodeId, RequestId};
@@ -83,9 +84,6 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("isx-request-i
 pub(crate) trait Node: Clone + Send + Sync + 'static {
     /// Its cluster.
     fn cluster(&self) -> ClusterId;
-
-    /// The feature level that every node of the cluster supports.
-    fn required_level(&self) -> u32;
 
     fn id(&self) -> NodeId;
 
@@ -325,17 +323,11 @@ fn not_found(uri: &Uri) -> Problem {
 
 /// What the node measures.
 async fn metrics(call: &mut Call<'_, impl Node>) -> Result<HttpResponse<Body>, Problem> {
-    let request = match call.accepts("io.prometheus.client.MetricFamily") {
-        true => Asked::MetricsProtobuf,
-        false => Asked::Metrics,
-    };
-    let (body, kind) = match call.ask(request).await? {
-        Response::Metrics(text) => (Body::from(text), "text/plain; version=0.0.4; charset=utf-8"),
-        Response::MetricsProtobuf(bytes) => (
-            Body::from(bytes),
-            "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited",
-        ),
-        other => return Err(entity::unexpected(&other)),
+    let protobuf = call.accepts("io.prometheus.client.MetricFamily");
+    let body = Body::from(call.ask(ask::metrics(protobuf)).await?);
+    let kind = match protobuf {
+        true => "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited",
+        false => "text/plain; version=0.0.4; charset=utf-8",
     };
     let mut response = HttpResponse::new(body);
     response

@@ -14,23 +14,16 @@ use serde_json::{Map, Value, json};
 use super::Node;
 use super::body::Body;
 use super::call::{Call, json};
-use super::entity::unexpected;
 use super::problem::Problem;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::schema::validate::check_value;
 use isx_protocol::schema::{ChildRelation, FieldType, Raw, Schema, index};
 
 type Services<'a> = BTreeMap<&'a str, Option<&'a Schema>>;
 
 pub(super) async fn describe(call: &mut Call<'_, impl Node>) -> Result<HttpResponse<Body>, Problem> {
-    let map = match call.look(Request::Map).await? {
-        Response::Map(map) => map,
-        other => return Err(unexpected(&other)),
-    };
-    let records = match call.ask(Request::ShowSchemas { service: None }).await? {
-        Response::Schemas(records) => records,
-        other => return Err(unexpected(&other)),
-    };
+    let map = call.look(ask::map()).await?;
+    let records = call.ask(ask::schemas(None)).await?;
     // A text that a later isx has accepted may be none for this one: its documents are then described as any.
     let read = records
         .iter()

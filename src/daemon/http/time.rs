@@ -7,10 +7,10 @@ use serde_json::json;
 
 use super::Node;
 use super::call::{self, Call};
-use super::entity::{Answer, unexpected};
+use super::entity::Answer;
 use super::inbox::{WAIT, WAIT_MAX, seconds};
 use super::problem::Problem;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::units::millis;
 
 const POLL_EVERY: Duration = Duration::from_millis(1);
@@ -28,14 +28,13 @@ pub(super) async fn skip(call: &mut Call<'_, impl Node>, body: &[u8]) -> Answer 
     let mut left_ms = millis(span.map_err(|_| Problem::bad_request("`seconds` must be 0 or more"))?);
     let until = call.extend_limit(call.preferred_wait().unwrap_or(WAIT).min(WAIT_MAX));
     loop {
-        let busy = match call.look(Request::SkipTime { limit_ms: left_ms }).await? {
-            Response::Skipped(Ok(_)) if left_ms == 0 => None,
-            Response::Skipped(Ok(ms)) => {
+        let busy = match call.look(ask::skip_time(left_ms)).await? {
+            Ok(_) if left_ms == 0 => None,
+            Ok(ms) => {
                 left_ms = left_ms.saturating_sub(ms);
                 Some("timers are due".to_owned())
             }
-            Response::Skipped(Err(busy)) => Some(busy),
-            other => return Err(unexpected(&other)),
+            Err(busy) => Some(busy),
         };
         if busy.is_none() || Instant::now() >= until {
             let body = json!({"secondsLeft": seconds(left_ms), "busy": busy});

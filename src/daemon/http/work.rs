@@ -11,14 +11,15 @@ use tokio::task::JoinSet;
 use self::body::{Extension, Results, Work};
 use super::Node;
 use super::call::{Call, Subcall, json};
-use super::entity::{Answer, unexpected};
-use super::inbox::{self, message_members, seconds};
+use super::entity::Answer;
+use super::inbox::{message_members, seconds};
 use super::problem::Problem;
 use super::target::Target;
+use isx_protocol::ask;
 use isx_protocol::codec::DOCUMENT_BYTES_MAX;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::inbox::{Assignment, InboxQuery, InboxResponse, InboxWrite, Pull, ResultsReceipt};
-use isx_protocol::request::{Condition, Request, Write};
+use isx_protocol::inbox::{Assignment, InboxWrite, Pull, ResultsReceipt};
+use isx_protocol::request::{Condition, Write};
 
 /// A result with a document of the largest size must fit. Unit: bytes.
 pub(super) const BODY_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
@@ -120,12 +121,11 @@ async fn commit(subcall: Subcall<impl Node>, results: Results) -> String {
     };
     let members =
         |receipt: ResultsReceipt| format!(r#""committed":{},"error":{}"#, receipt.committed, json!(receipt.error));
-    let problem = match inbox::ask(&mut subcall.call(), Request::Write(write)).await {
-        Ok(InboxResponse::Receipt(receipt)) => return format!("{{{}}}", members(receipt)),
-        Ok(InboxResponse::EarlyReceipt { receipt, version }) => {
+    let problem = match subcall.call().ask(ask::results(write)).await {
+        Ok((receipt, None)) => return format!("{{{}}}", members(receipt)),
+        Ok((receipt, Some(version))) => {
             return format!(r#"{{{},"version":{version}}}"#, members(receipt));
         }
-        Ok(other) => unexpected(&other.into()).may_be_done(),
         Err(problem) => problem,
     };
     json!({"problem": problem.document(Some(subcall.id))}).to_string()
@@ -134,20 +134,18 @@ async fn commit(subcall: Subcall<impl Node>, results: Results) -> String {
 /// Returns whether the lease is held, or `None` if that is not known.
 async fn renew(subcall: Subcall<impl Node>, extension: Extension) -> Option<bool> {
     let Extension { entity, id, lease_ms } = extension;
-    let request = inbox::query((&entity.0, &entity.1), InboxQuery::Extend { id, lease_ms });
-    match inbox::ask(&mut subcall.call(), request).await {
-        Ok(InboxResponse::Flag(is_held)) => Some(is_held),
-        _ => None,
-    }
+    subcall
+        .call()
+        .ask(ask::extend(&entity.0, &entity.1, id, lease_ms))
+        .await
+        .ok()
 }
 
 async fn ask_tasks(call: &mut Call<'_, impl Node>, pull: Pull) -> Result<Vec<Assignment>, Problem> {
     call.extend_limit(Duration::from_millis(pull.wait_ms.into()));
     // A header, because a gateway of an earlier release refuses an unknown member of the body.
     let (pull, isolates) = (Box::new(pull), call.prefers("isolation"));
-    let answer = inbox::ask(call, Request::PullAssignments { pull, isolates }).await?;
-    let unexpected = || Problem::refused(WireError::new(Code::Internal, "the answer to a pull has no tasks"));
-    answer.into_assignments().ok_or_else(unexpected)
+    call.ask(ask::pull(pull, isolates)).await
 }
 
 fn task(assignment: &Assignment) -> String {

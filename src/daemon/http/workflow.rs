@@ -6,14 +6,15 @@ use hyper::{Method, StatusCode};
 
 use super::call::{Call, json};
 use super::condition::Precondition;
-use super::entity::{Answer, unexpected};
-use super::inbox::{WAIT_MAX, ask, ask_state, query, reply_query};
+use super::entity::Answer;
+use super::inbox::{WAIT_MAX, reply_query};
 use super::problem::Problem;
 use super::target::Target;
 use super::{Node, not_allowed, not_found};
+use isx_protocol::ask;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite};
-use isx_protocol::request::{Request, Response, Write};
+use isx_protocol::inbox::{CallState, InboxWrite};
+use isx_protocol::request::Write;
 use isx_protocol::schema::{Document, Raw};
 use isx_protocol::workflow::{CANCEL, SIGNAL, START, check_value, message_data, outcome_id};
 
@@ -112,7 +113,7 @@ async fn act(
             .into(),
         )
     };
-    match ask_state(call, Request::write(write, call.span()).with_chosen_id()).await? {
+    match call.ask(ask::call(write, call.span()).with_chosen_id()).await? {
         CallState::Replied { reply, .. } => Ok(reply.unwrap_or_default()),
         // Its reply has expired.
         _ => Ok(Bytes::from_static(b"{}")),
@@ -122,7 +123,7 @@ async fn act(
 /// The run's document, once it has ended or is parked, or at `until`.
 async fn outcome(call: &mut Call<'_, impl Node>, run: Run<'_>, until: Instant) -> Result<Bytes, Problem> {
     while Instant::now() + WAIT_MIN < until {
-        match ask_state(call, reply_query(run, outcome_id(run.1), until)).await? {
+        match call.ask(reply_query(run, outcome_id(run.1), until)).await? {
             CallState::Replied {
                 reply: Some(document), ..
             } => return Ok(document),
@@ -131,25 +132,17 @@ async fn outcome(call: &mut Call<'_, impl Node>, run: Run<'_>, until: Instant) -
             _ => break,
         }
     }
-    let (service, key) = (run.0.to_owned(), run.1.to_owned());
     let is_run = |document: &Bytes| {
         Document::parse(document).is_ok_and(|run| run.field("entries").and(run.field("state")).is_some())
     };
-    match call.ask(Request::Get { service, key }).await? {
-        Response::Entity(entity) => entity
-            .map(|entity| entity.document)
-            .filter(is_run)
-            .ok_or_else(|| no_run(run)),
-        other => Err(unexpected(&other)),
-    }
+    let document = call.ask(ask::get(run.0, run.1)).await?.map(|entity| entity.document);
+    document.filter(is_run).ok_or_else(|| no_run(run))
 }
 
 async fn journal(call: &mut Call<'_, impl Node>, run: Run<'_>, target: &Target) -> Answer {
     let [after] = target.parameters(["after"])?;
     let after = after.map(str::parse).transpose().map_err(Problem::bad_request)?;
     let after = after.unwrap_or_default();
-    match ask(call, query(run, InboxQuery::Journal { after })).await? {
-        InboxResponse::Journal(page) => Ok(json(StatusCode::OK, page.ok_or_else(|| no_run(run))?.to_json() + "\n")),
-        other => Err(unexpected(&other.into())),
-    }
+    let page = call.ask(ask::journal(run.0, run.1, after)).await?;
+    Ok(json(StatusCode::OK, page.ok_or_else(|| no_run(run))?.to_json() + "\n"))
 }

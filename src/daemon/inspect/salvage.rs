@@ -2,16 +2,16 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use isx_core::backup::json;
-use isx_core::backup::manifest::Shard;
-use isx_core::backup::record::{Data, Record};
-use isx_core::backup::salvage::{Salvage, SalvagedReplica};
-use isx_core::command::Payload;
 use isx_core::replica::Replica;
-use isx_core::state::Recovered;
 use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level::FULL_BACKUP_FORMAT;
+use isx_state::backup::json;
+use isx_state::backup::manifest::Shard;
+use isx_state::backup::record::{Data, Record};
+use isx_state::backup::salvage::{Salvage, SalvagedReplica};
+use isx_state::command::Payload;
+use isx_state::stored::Recovered;
 
 use super::{InspectError, Inspection, Lane};
 

@@ -3,14 +3,10 @@ use std::collections::BTreeMap;
 
 use super::text::{Format, Text, seconds};
 use super::{Histogram, OUTCOMES, Requests, handlers, process};
-use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
 use isx_protocol::hello::PROTOCOL_NEWEST;
 use isx_protocol::inbox::HandlerStats;
-use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::lanes::LaneStatus;
-use isx_protocol::level::NodeLevels;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
-use isx_protocol::standby::STANDBY_COUNTER;
 
 /// The status has them among its counters.
 const ELECTIONS: &str = "shell.elections";
@@ -53,7 +49,7 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
         "The newest protocol version that this node supports.",
         PROTOCOL_NEWEST,
     );
-    let levels = NodeLevels::of(status);
+    let levels = status.levels;
     text.gauge(
         "isx_feature_level",
         "The cluster's active feature level, as seen by this node.",
@@ -86,33 +82,29 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
         "Shards of the whole cluster for which this node cannot reach a majority of voters, including idle shards. Quarantined replicas count as reachable.",
         sources.shards_without_quorum,
     );
-    let last_backup = status
-        .counters
-        .iter()
-        .find(|(name, _)| name == LAST_BACKUP_COUNTER || name == BACKUP_EXPECTED_COUNTER);
     let name = "isx_backup_age_seconds";
     text.family(
         name,
         "gauge",
         "Age of the last complete backup, or of a cluster that has none, on the nodes that hold the directory.",
     );
-    if let Some(&(_, cut_ms)) = last_backup {
+    if let Some(cut_ms) = status.backups.last_ms.or(status.backups.expected_ms) {
         text.sample(name, &[], status.wall_ms.saturating_sub(cut_ms) / 1_000);
     }
-    for (name, counter, help) in [
+    for (name, time_ms, help) in [
         (
             "isx_backup_lag_seconds",
-            RESTORABLE_COUNTER,
+            status.backups.restorable_ms,
             "Age of the latest time that the continuous backup can restore, on the nodes that hold the directory.",
         ),
         (
             "isx_standby_lag_seconds",
-            STANDBY_COUNTER,
+            status.backups.standby_ms,
             "Age of a standby's data, on the nodes that hold the directory.",
         ),
     ] {
         text.family(name, "gauge", help);
-        if let Some(&(_, time_ms)) = status.counters.iter().find(|(known, _)| known == counter) {
+        if let Some(time_ms) = time_ms {
             text.sample(name, &[], status.wall_ms.saturating_sub(time_ms) / 1_000);
         }
     }
@@ -315,10 +307,9 @@ fn shards(text: &mut Text, status: &NodeStatus) {
 }
 
 fn lanes(text: &mut Text, status: &NodeStatus) {
-    let lanes = LaneStatus::all_of(status);
     let mut gauge = |name: &str, help: &str, value: fn(&LaneStatus) -> f64| {
         text.family(name, "gauge", help);
-        for lane in &lanes {
+        for lane in &status.lanes {
             text.sample(name, &[("lane", &lane.lane.to_string())], value(lane));
         }
     };
@@ -364,12 +355,7 @@ const MESSAGES: [(&str, &str, &str, f64); 4] = [
 
 fn messages(text: &mut Text, status: &NodeStatus) {
     for (of, name, help, per_unit) in MESSAGES {
-        let value = status
-            .counters
-            .iter()
-            .find(|(name, _)| name == of)
-            .map_or(0, |(_, value)| *value);
-        text.gauge(name, help, value as f64 / per_unit);
+        text.gauge(name, help, status.counter(of) as f64 / per_unit);
     }
     let name = "isx_events_total";
     text.family(
@@ -383,13 +369,8 @@ fn messages(text: &mut Text, status: &NodeStatus) {
             && event != "shell.tasks"
             && !MESSAGES.iter().any(|row| row.0 == event)
             && event != "messages_per_s"
-            && event != LAST_BACKUP_COUNTER
-            && event != BACKUP_EXPECTED_COUNTER
-            && event != RESTORABLE_COUNTER
-            && event != STANDBY_COUNTER
-            && !NodeLevels::owns_counter(event)
     };
-    for (event, count) in status.counts().filter(|(event, _)| counts(event)) {
+    for (event, count) in status.counters.iter().filter(|(event, _)| counts(event)) {
         text.sample(name, &[("event", event)], count);
     }
 }

@@ -83,10 +83,10 @@ impl Text {
     }
 
     pub(super) fn finish(self) -> Response {
-        match self.protobuf {
-            Some(protobuf) => Response::MetricsProtobuf(protobuf.finish().into()),
-            None => Response::Metrics(self.text),
-        }
+        Response::Metrics(match self.protobuf {
+            Some(protobuf) => protobuf.finish().into(),
+            None => self.text.into(),
+        })
     }
 }
 

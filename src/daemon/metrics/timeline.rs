@@ -1,23 +1,14 @@
 //! Request rates and latencies of the last ten minutes, for the console's charts.
-//!
-//! They travel as named counters of a status, which nodes of every release can decode and forward.
 use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Value, json};
 
 use super::{Histogram, Observation, Outcome};
-use isx_core::time::Time;
+use isx_protocol::timeline::{self, COUNTS, FIGURES, Figures};
+use isx_state::time::Time;
 
 const SLOT_MS: u64 = 5_000;
 const SLOTS: u64 = 120;
-/// The figures of a slot. The first [`COUNTS`] are numbers of requests, and the rest are latencies in microseconds.
-const FIGURES: [&str; 7] = [
-    "reads", "writes", "errors", "readP50", "readP99", "writeP50", "writeP99",
-];
-const COUNTS: usize = 3;
-
-type Figures = [u64; FIGURES.len()];
-
 /// One node's timeline. Its clock starts at the wall clock, so that the slots of all nodes line up, and is monotonic from then on.
 pub(crate) struct Timeline {
     started: Time,
@@ -85,26 +76,13 @@ impl Timeline {
         self.slot = slot;
     }
 
-    /// The closed slots as `timeline.SLOT.FIGURE`, without zeros.
-    pub(crate) fn counters(&mut self, now: Time) -> Vec<(String, u64)> {
-        let mut counters = vec![
-            ("timeline.from_ms".to_owned(), self.started_ms),
-            ("timeline.to_ms".to_owned(), self.advance(now)),
-        ];
-        for (slot, figures) in &self.closed {
-            let named = FIGURES.iter().zip(*figures).filter(|(_, value)| *value > 0);
-            counters.extend(named.map(|(name, value)| (format!("timeline.{slot}.{name}"), value)));
+    pub(crate) fn report(&mut self, now: Time) -> timeline::Timeline {
+        timeline::Timeline {
+            from_ms: self.started_ms,
+            to_ms: self.advance(now),
+            slots: self.closed.iter().copied().collect(),
         }
-        counters
     }
-}
-
-/// Whether this counter of a timeline is a time, which cannot be added up.
-pub(crate) fn is_time(counter: &str) -> bool {
-    let figure = counter
-        .strip_prefix("timeline.")
-        .and_then(|rest| rest.rsplit('.').next());
-    figure.is_some_and(|figure| !FIGURES[..COUNTS].contains(&figure))
 }
 
 /// The timelines of several nodes. Counts are added up, and a latency is that of the slowest node.
@@ -124,15 +102,13 @@ impl Merged {
         }
     }
 
-    /// Adds the counters of a status that arrived at `at_ms`. Returns whether they include a timeline.
-    pub(crate) fn add(&mut self, counters: &[(String, u64)], at_ms: u64) -> bool {
-        let values: BTreeMap<&str, u64> = counters
-            .iter()
-            .filter_map(|(name, value)| Some((name.strip_prefix("timeline.")?, *value)))
-            .collect();
-        let (Some(from_ms), Some(&to_ms)) = (values.get("from_ms"), values.get("to_ms")) else {
-            return false;
-        };
+    /// Adds a timeline that arrived at `at_ms`.
+    pub(crate) fn add(&mut self, added: &timeline::Timeline, at_ms: u64) {
+        let timeline::Timeline {
+            from_ms,
+            to_ms,
+            ref slots,
+        } = *added;
         let clock_skew = ((at_ms as f64 - to_ms as f64) / SLOT_MS as f64).round() as i64;
         let end = to_ms / SLOT_MS;
         if at_ms == self.now_ms {
@@ -140,16 +116,8 @@ impl Merged {
         }
         for slot in (from_ms / SLOT_MS).max(end.saturating_sub(SLOTS))..end {
             let merged = self.slots.entry(slot.saturating_add_signed(clock_skew)).or_default();
-            for (index, (name, merged)) in FIGURES.iter().zip(merged).enumerate() {
-                let value = values.get(format!("{slot}.{name}").as_str()).copied().unwrap_or(0);
-                *merged = if index < COUNTS {
-                    merged.saturating_add(value)
-                } else {
-                    value.max(*merged)
-                };
-            }
+            timeline::add(merged, slots.get(&slot).unwrap_or(&Figures::default()));
         }
-        true
     }
 
     /// One point for the end of each slot, with rates per second. A latency is null if the slot has no such request.
@@ -175,7 +143,7 @@ impl Merged {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isx_core::time::Span;
+    use isx_state::time::Span;
 
     #[test]
     fn nodes_with_different_clocks_merge_into_the_same_slots() {
@@ -185,14 +153,16 @@ mod tests {
             for outcome in [Outcome::Ok, Outcome::Refused, Outcome::Failed] {
                 timeline.add(Time(0), true, &Observation::new(took_us), outcome);
             }
-            assert!(merged.add(&timeline.counters(Time(0) + Span::secs(11)), 1_011_000));
-            assert_eq!(
-                timeline.counters(Time(0) + Span::secs(605)).len(),
-                2,
+            merged.add(&timeline.report(Time(0) + Span::secs(11)), 1_011_000);
+            assert!(
+                timeline
+                    .report(Time(0) + Span::secs(605))
+                    .slots
+                    .values()
+                    .all(|figures| *figures == Figures::default()),
                 "old slots expire"
             );
         }
-        assert!(!merged.add(&[], 1_011_000));
         let points = merged.points();
         let figures = |at: usize| json!(["at", "writes", "errors", "writeP99"].map(|name| &points[at][name]));
         assert_eq!(figures(0), json!([1_005_000, 0.8, 0.4, 500_000]));

@@ -15,8 +15,8 @@ use super::inbox::{DiskReport, Inbox, Report};
 use super::machine::Machine;
 use super::read_ahead::ReadAhead;
 use super::telemetry::{Counters, chain, count};
-use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::id::ShardId;
+use isx_state::stored::{LogBatch, LogSeq};
 use isx_store::{CheckpointJob, InstallJob, LogWriter, Merged, StateWriter, Trim, WriteError};
 
 /// Most writes that go into one commit: bounds how long the first of them waits.

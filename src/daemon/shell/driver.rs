@@ -36,12 +36,12 @@ use isx_core::effect::Effect;
 use isx_core::input::{Input, SessionId};
 use isx_core::node::Node;
 use isx_core::shares::Held;
-use isx_core::state::{LogBatch, LogSeq};
-use isx_core::time::{Clock, Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
 use isx_protocol::request::{Request, RequestFrame, Response};
+use isx_state::stored::{LogBatch, LogSeq};
+use isx_state::time::{Clock, Span, Time};
 use isx_store::Store;
 
 mod answering;
@@ -456,7 +456,7 @@ impl Driver {
         let RequestFrame {
             tag,
             timeout_ms,
-            mut request,
+            request,
         } = frame;
         if let Some(error) = forbids(&session.principal, &request) {
             count(&self.shared.counters.nobody_refused);
@@ -476,17 +476,6 @@ impl Driver {
             );
             return self.answer(session.id, tag, Response::Error(error), None, bytes);
         }
-        if session.translator.is_some() && request == Request::Map && self.node.has_partial_map() {
-            // A client of protocol 1 needs all shards in one answer.
-            request = Request::MapFrom {
-                from: Default::default(),
-            };
-        }
-        if let Some(translator) = &session.translator
-            && let Some(response) = translator.before_core(session.principal.role, tag, &mut request, self.node.map())
-        {
-            return self.answer(session.id, tag, response, None, bytes);
-        }
         if self.spool_answers(session, (tag, bytes), &request) {
             return;
         }
@@ -505,7 +494,7 @@ impl Driver {
             },
             Request::Certificates => Intercepted::Answer(certificates(&self.shared)),
             // Its status is a part of what a node measures; `send` adds the rest.
-            Request::Metrics | Request::MetricsProtobuf => self.joins.intercept(session, tag, Request::Status),
+            Request::Metrics { .. } => self.joins.intercept(session, tag, Request::Status),
             Request::SignCertificate { csr_pem, user, ttl_s } => {
                 self.issuing.ask(&self.shared, session, tag, (csr_pem, user, ttl_s))
             }

@@ -40,7 +40,7 @@ impl FaultFile {
             std::fs::write(path, serde_json::to_string(&faults)?)?;
         }
         clock::set_ahead(faults.clock_ahead_ms);
-        clock::skip(isx_core::time::Span::millis(ms));
+        clock::skip(isx_state::time::Span::millis(ms));
         self.now = faults;
         Ok(())
     }

@@ -10,10 +10,10 @@ use super::peers::link::Link;
 use super::sync::{Mutex, MutexGuard, Notify};
 use crate::metrics::Outcome;
 use isx_core::input::{Input, SessionId};
-use isx_core::state::LogSeq;
 use isx_protocol::id::ShardId;
 use isx_protocol::message::Message;
 use isx_protocol::request::{Request, RequestFrame};
+use isx_state::stored::LogSeq;
 use isx_store::Trim;
 
 /// Room for reports that is kept when it is not needed. Unit: reports.

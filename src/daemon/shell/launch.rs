@@ -15,14 +15,14 @@ use super::telemetry::Counters;
 use super::{Host, Shared, StartError, os, random};
 use crate::config::Config;
 use crate::lane_files;
-use isx_core::limits::{
+use isx_core::node::{Hibernation, Node, NodeConfig};
+use isx_protocol::id::NodeId;
+use isx_protocol::shard_map::NodeInfo;
+use isx_state::limits::{
     CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_BYTES_MAX, UNSEAL_AFTER,
     VERIFY_EVERY,
 };
-use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
-use isx_core::time::Span;
-use isx_protocol::id::NodeId;
-use isx_protocol::shard_map::NodeInfo;
+use isx_state::time::Span;
 use isx_store::{Opened, StoreIdentityCheck};
 
 /// Each lane waits this much longer for its periodic checkpoint than the one before it, so that they do not write together.
@@ -106,7 +106,6 @@ pub(super) fn launch(
         verify_every: VERIFY_EVERY,
         scrub_every: SCRUB_EVERY,
         skips: config.skip_entries.clone(),
-        planted: Planted::default(),
     };
     let (started_at, mut store, mut effects) = (opened.recovered.last_seq.0, opened.store, Vec::new());
     let node = Node::new(settings, opened.recovered, os::clock::now(), &mut store, &mut effects);
@@ -114,7 +113,7 @@ pub(super) fn launch(
         path: data_dir.clone(),
         source,
     })?;
-    if !config.uses_leases() {
+    if !config.uses_leases {
         node.disable_leases();
     }
     let inbox = Arc::new(Inbox::default());
@@ -144,7 +143,7 @@ pub(super) fn launch(
         boot: random() as u64,
         started_at,
         persisted: started_at.into(),
-        required_level: isx_protocol::level::BASE.into(),
+        required_level: isx_protocol::level::SERVED.into(),
         port,
         dialer,
         inbox,

@@ -9,9 +9,9 @@ use quinn::{AsyncUdpSocket, Runtime as _, TokioRuntime};
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::read_ahead::cold_wait;
-use isx_core::limits::LOG_TAIL_ENTRIES_MAX;
-use isx_core::memory::Memory;
-use isx_core::state::{LogBatch, LogSeq};
+use isx_state::limits::LOG_TAIL_ENTRIES_MAX;
+use isx_state::memory::Memory;
+use isx_state::stored::{LogBatch, LogSeq};
 use isx_store::{
     CheckpointJob, InstallJob, LogWriter, OpenError, Opened, StateWriter, StoreIdentityCheck, Trim, WriteError,
 };

@@ -72,12 +72,12 @@ use self::telemetry::Counters;
 use self::telemetry::health::Health;
 use super::config::Config;
 use crate::lane_files::LaneError;
-use isx_core::state::StateError;
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::observation::{ASKED_TO_STOP, Observation};
 use isx_protocol::op::Pace;
 use isx_security::ca::{CaError, FileError};
 use isx_security::tls::TlsError;
+use isx_state::rows::StateError;
 use isx_store::{OpenError, Staging};
 
 /// More would only wait for the one core. Unit: threads.

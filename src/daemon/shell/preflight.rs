@@ -40,7 +40,7 @@ pub fn preflight(config: &Config, is_installed: bool) -> Result<Vec<String>, Sta
             source: Box::new(source),
         })?;
     }
-    let surplus = (plan.threads > plan.count && !config.drains_lanes()).then(|| {
+    let surplus = (plan.threads > plan.count && !config.drains_lanes).then(|| {
         format!(
             "runtime.lanes is {}, but the node has {} lanes. It does not start while the others hold replicas (`isxctl top lanes`), \
              unless runtime.drain_lanes is true",

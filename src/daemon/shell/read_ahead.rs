@@ -14,16 +14,16 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::clients::accounts::Account;
-use isx_core::command::{Command, Payload};
-use isx_core::entity::message::{partner_row, source_row};
-use isx_core::entity::schema::child_rest;
-use isx_core::limits::LOOK_ROWS_MAX;
-use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::inbox::InboxQuery;
 use isx_protocol::key::{KeyOrder, Position, RowKind, row_key, work_key};
 use isx_protocol::message::Message;
 use isx_protocol::parcel::Content;
-use isx_protocol::request::{Change, Request};
+use isx_protocol::request::{Change, ListContent, Request};
+use isx_state::command::{Command, Payload};
+use isx_state::entity::messages::message::{partner_row, source_row};
+use isx_state::entity::schemas::schema::child_rest;
+use isx_state::limits::LOOK_ROWS_MAX;
+use isx_state::stored::{LogBatch, LogSeq};
 use isx_store::{FileReader, Reads};
 
 /// Reads under way at once, for callers and again for the log. Unit: threads.
@@ -255,13 +255,15 @@ fn row_of_request(request: &Request) -> Option<Load> {
         backward,
     };
     match request {
-        Request::List { from, to, limit, .. } => Some(range(from, to, *limit, false)),
-        Request::Scan {
+        Request::List {
             from,
             to,
             limit,
-            backward,
-        } => Some(range(from, to, *limit, *backward)),
+            content,
+        } => {
+            let backward = matches!(content, ListContent::Candidates { backward: true });
+            Some(range(from, to, *limit, backward))
+        }
         Request::Children {
             service,
             key,
@@ -272,7 +274,7 @@ fn row_of_request(request: &Request) -> Option<Load> {
             RowKind::Relation,
             child_rest(relation, after),
         )),
-        Request::Operations { service, key } | Request::Reservations { service, key, .. } => Some(Load::RowsOf(
+        Request::Reservations { service, key, .. } => Some(Load::RowsOf(
             Position::new(service, key),
             RowKind::Tentative,
             Vec::new(),
@@ -286,9 +288,9 @@ fn row_of_request(request: &Request) -> Option<Load> {
             query: InboxQuery::Show { .. } | InboxQuery::Reply { .. },
         } => Some(Load::Inbox(Position::new(service, key))),
         // A leader reads the document to estimate what a patch will write.
-        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _)
-            if matches!(write.change, Change::Patch(_) | Change::Commit(_)) =>
-        {
+        Request::Write {
+            write, dry_run: false, ..
+        } if matches!(write.change, Change::Patch(_) | Change::Commit(_)) => {
             Some(Load::Entity(Position::new(&write.service, &write.key)))
         }
         _ => None,

@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use isx_core::backup::{interrupted, record};
-use isx_core::limits::DISK_RESERVE_BYTES;
-use isx_core::state::StateError;
 use isx_protocol::backup::{BackupResponse, NodeStep};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;
 use isx_protocol::request::Response;
+use isx_state::backup::{interrupted, record};
+use isx_state::limits::DISK_RESERVE_BYTES;
+use isx_state::rows::StateError;
 
 const PAGE_BYTES: usize = 64 << 10;
 /// A cut expires after this long without a request.

@@ -6,7 +6,6 @@ mod interleavings;
 mod lanes;
 pub(super) mod observer;
 pub(super) mod primitives;
-mod protocol_1;
 mod rig;
 mod slow_node;
 
@@ -24,6 +23,7 @@ use super::net::wire::{Close, Wire, WireReadError};
 use super::{Enrolment, RunningNode, StartError, StopReason, Surroundings};
 use crate::config::Config;
 use isx_core::shares::Held;
+use isx_durable::first_start::write_mark;
 use isx_protocol::audit::Outcome;
 use isx_protocol::change::{CHANGE_RANGES_MAX, Since};
 use isx_protocol::codec;
@@ -35,12 +35,12 @@ use isx_protocol::message::Role;
 use isx_protocol::op::NodeChange;
 use isx_protocol::operator::{Order, Question, Told};
 use isx_protocol::request::{
-    Change, Condition, Entity, NodeStatus, Request, RequestFrame, Response, ResponseFrame, Write,
+    Change, ChangeContent, Condition, Entity, ListContent, NodeStatus, Request, RequestFrame, Response, ResponseFrame,
+    Write,
 };
 use isx_protocol::shard_map::{MapView, Membership};
 use isx_protocol::token::{Allowed, NewToken};
 use isx_security::ca::{Authority, Identity, JoinLine, certificate_request, write_certificate, write_key};
-use isx_security::first_start::write_mark;
 use isx_security::tls::{CLUSTER_NAME, client_config, joining_config, server_config};
 use isx_security::token::{new_token, token_hash};
 
@@ -278,13 +278,16 @@ fn test_with<T>(io_threads: usize, body: impl Future<Output = T>) -> T {
 }
 
 fn put(key: &str, document: &'static str) -> Request {
-    Request::Write(Write {
-        service: "campaign".to_owned(),
-        key: key.to_owned(),
-        id: RequestId::random(),
-        condition: Condition::Always,
-        change: Change::Put(document.as_bytes().into()),
-    })
+    Request::write(
+        Write {
+            service: "campaign".to_owned(),
+            key: key.to_owned(),
+            id: RequestId::random(),
+            condition: Condition::Always,
+            change: Change::Put(document.as_bytes().into()),
+        },
+        None,
+    )
 }
 
 fn get(key: &str) -> Request {
@@ -822,6 +825,7 @@ fn new_join_token() -> (String, Request) {
     let order = Request::Order {
         order: Order::CreateToken(new),
         id: RequestId::random(),
+        dry_run: false,
     };
     (token, order)
 }
@@ -922,6 +926,7 @@ fn a_nodes_certificate_is_no_clients_and_ends_with_its_membership() {
             node: NodeId(2),
             change: NodeChange::Forget,
             id: RequestId::random(),
+            dry_run: false,
         };
         let done = |response: &Response| !matches!(response, Response::Error(_));
         admin.ask_until("n2 forgotten", forget, done).await;
@@ -1049,7 +1054,7 @@ fn nothing_more_is_done_for_a_caller_who_does_not_read() {
             from: Position::new("campaign", "large-"),
             to: Position::end_of("campaign"),
             limit: 100,
-            documents: true,
+            content: ListContent::Documents,
         };
         let asked = 4 * 200;
         flood(&mut greedy.wire.send, 200, listing).await;
@@ -1116,7 +1121,7 @@ fn requests_that_wait_count_with_all_their_bytes() {
         let watch = Request::Changes {
             ranges: (0..CHANGE_RANGES_MAX).map(since).collect(),
             limit: 1,
-            documents: false,
+            content: ChangeContent::Keys,
             wait_ms: 50_000,
         };
         // One principal gets half of what there is.

@@ -1,5 +1,5 @@
 //! What a simulated machine's clocks show: the monotonic one runs a little fast or slow, the wall clock says anything.
-use isx_core::time::{Clock, Span, Time};
+use isx_state::time::{Clock, Span, Time};
 
 /// Furthest a rate may be from true: two clocks then differ by less than the tenth that `limits::LEASE` allows.
 /// Unit: parts per million.

@@ -1,5 +1,5 @@
 //! What survives a crash: the disk of one machine, as the store makes it.
-use isx_core::state::{LogSeq, StoreIdentity};
+use isx_state::stored::{LogSeq, StoreIdentity};
 use isx_store::{OpenError, Opened, SimDisk, SimFile, StoreIdentityCheck};
 
 /// What the files are made of.

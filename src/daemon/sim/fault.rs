@@ -1,8 +1,8 @@
 //! What goes wrong in a run, drawn from its seed: first which kinds of fault it has (some runs have one kind only, so
 //! that none hides another), then when, where and for how long. Most are aimed at nodes that lead something.
-use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, TURN_BYTES_MAX, UNSEAL_AFTER};
 use isx_core::node::Hibernation;
-use isx_core::time::Span;
+use isx_state::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, TURN_BYTES_MAX, UNSEAL_AFTER};
+use isx_state::time::Span;
 
 use super::network::Weather;
 use super::window::Window;
@@ -180,7 +180,7 @@ pub struct Plan {
     pub checkpoint_every: Span,
     /// Writes that are held up for seconds, and answered writes that come again. Unit: per mille.
     pub late_requests: u32,
-    /// Which bounds are tiny or huge: see [`isx_core::knobs`].
+    /// Which bounds are tiny or huge: see [`isx_state::knobs`].
     pub knobs: u64,
     /// Keys of each service beside the hot ones.
     pub cold_keys: usize,
@@ -292,7 +292,7 @@ impl Plan {
             turn_bytes: [600, 4_000, TURN_BYTES_MAX][rng.usize(..3)],
             checkpoint_every: Span::millis([300, 1_000, 5_000, 60_000][rng.usize(..4)]),
             late_requests: [0, 30, 200][rng.usize(..3)],
-            knobs: [0, rng.u64(..), rng.u64(..), isx_core::knobs::TINY][rng.usize(..4)],
+            knobs: [0, rng.u64(..), rng.u64(..), isx_state::knobs::TINY][rng.usize(..4)],
             cold_keys: [0, 20, 200][rng.usize(..3)],
             quiet_spells: [0, 200][rng.usize(..2)],
             // Damaged rows may be whole on a dead node only.

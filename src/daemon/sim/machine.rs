@@ -6,10 +6,10 @@ use super::disk::Media;
 use super::window::{Phase, Window};
 use isx_core::input::Input;
 use isx_core::node::{Node, NodeConfig};
-use isx_core::state::{LogBatch, LogSeq, ReplicaMeta};
-use isx_core::time::{Span, Time};
 use isx_protocol::hello::NodeHello;
 use isx_protocol::id::{NodeId, ShardId};
+use isx_state::stored::{LogBatch, LogSeq, ReplicaMeta};
+use isx_state::time::{Span, Time};
 use isx_store::{CheckpointJob, InstallJob, LogWriter, StateWriter, Store};
 
 /// A machine of the cluster.

@@ -1,6 +1,6 @@
 //! What the simulated network does with a frame: lose it, double it, hold it up, let a later one overtake, or cut the
 //! way, in each direction by itself.
-use isx_core::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 /// Something with an address: nodes come first, then clients.
 pub type Place = usize;

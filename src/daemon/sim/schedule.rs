@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use isx_core::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 /// Events in the order in which they happen.
 #[derive(Debug)]

@@ -4,12 +4,12 @@ use std::fmt;
 use raft::eraftpb::{self, MessageType};
 
 use isx_core::effect::Effect;
-use isx_core::state::{LogBatch, LogSeq};
-use isx_core::time::Time;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{Message, RaftMessage};
 use isx_protocol::operator::Told;
 use isx_protocol::request::{ReplicaChange, Request, Response};
+use isx_state::stored::{LogBatch, LogSeq};
+use isx_state::time::Time;
 
 /// A hash over everything that happened, and the lines if they are requested.
 #[derive(Debug, Default)]
@@ -325,7 +325,9 @@ impl fmt::Display for BriefRequest<'_> {
         use isx_protocol::request::Change;
         match self.0 {
             Request::Get { service, key } => write!(f, "get {service}/{key}"),
-            Request::Write(write) => {
+            Request::Write {
+                write, dry_run: false, ..
+            } => {
                 let what = match &write.change {
                     Change::Put(_) => "put",
                     Change::PutFor { .. } | Change::PutUntil { .. } => "put for a time",
@@ -342,7 +344,7 @@ impl fmt::Display for BriefRequest<'_> {
                 write!(f, "{what} {}/{} {:?}", write.service, write.key, write.condition)
             }
             Request::List { from, to, limit, .. } => write!(f, "list {from} .. {to}, {limit}"),
-            Request::Changes { ranges, wait_ms, .. } | Request::Versions { ranges, wait_ms, .. } => {
+            Request::Changes { ranges, wait_ms, .. } => {
                 write!(f, "changes, waits {wait_ms} ms:")?;
                 for since in ranges {
                     write!(f, " {} after {:?}", since.range, since.after)?;
@@ -350,7 +352,7 @@ impl fmt::Display for BriefRequest<'_> {
                 Ok(())
             }
             Request::ShowRequest { service, key, .. } => write!(f, "show request to {service}/{key}"),
-            Request::Pull(pull) => write!(
+            Request::Pull { pull, .. } => write!(
                 f,
                 "pull for {} handlers, waits {} ms",
                 pull.handlers.len(),
@@ -368,7 +370,7 @@ impl fmt::Display for BriefRequest<'_> {
                 child,
                 ..
             } => write!(f, "split {shard} {epoch} at {at} into {child}"),
-            Request::TransferLeader { shard, to } => write!(f, "transfer {shard} to {to}"),
+            Request::TransferLeader { shard, to, .. } => write!(f, "transfer {shard} to {to}"),
             Request::ChangeReplicas {
                 shard, epoch, changes, ..
             } => {

@@ -93,10 +93,7 @@ pub fn restore_quorum(cluster: &Survey) -> String {
         let lost = voters().filter(|voter| lost.contains(&&voter.node)).count();
         lost > 0 && 2 * lost >= voters().count()
     });
-    let has_lost_lane = cluster
-        .answered
-        .keys()
-        .any(|&node| cluster.counters_of(node).has_lost_lane());
+    let has_lost_lane = cluster.answered.values().any(|status| status.has_lost_lane());
     match is_beyond_repair {
         false if has_lost_lane && cluster.silent.is_empty() => {
             "put the lost lane's files back and restart its node; only if they are gone, use `isxctl recover`"

@@ -66,7 +66,7 @@ fn newcomer(cluster: &Survey, node: &NodeInfo) -> Option<(&'static str, Severity
 
 /// The faults that have ended the node's runs since its last clean stop, each with its time, oldest first.
 pub fn exits(status: &NodeStatus) -> Vec<(u64, String)> {
-    let exits = Observation::all_of(status).filter_map(|seen| match seen {
+    let exits = status.observations.iter().cloned().filter_map(|seen| match seen {
         Observation::Exited { why, at_ms } => Some((at_ms, why)),
         _ => None,
     });

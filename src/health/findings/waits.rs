@@ -15,11 +15,10 @@ fn finding_of(code: WaitCode) -> Option<(&'static str, Severity)> {
         Throttled => Some(("CALLER_THROTTLED", Severity::Warn)),
         Apply => Some(("SHARD_NOT_APPLYING", Severity::Critical)),
         NodeSilent => Some(("LINK_DOWN", Severity::Warn)),
-        Checkpoint | Forward | Waking | Transfer | Commit | Outcome | Snapshot | FollowerBehind | Joint | Order => {
-            Some(("WAIT_LONG", Severity::Warn))
-        }
+        Checkpoint | Forward | Waking | Transfer | Commit | Outcome | Snapshot | FollowerBehind | Joint | Order
+        | BackupStep => Some(("WAIT_LONG", Severity::Warn)),
         DiskSlow | DiskShort | DiskFull | NoQuorum | LeaderSilent | Election | EntryBlocked | Damaged | Frozen
-        | Sealed | Messages | Parked | Cooldown | Verify | Watch => None,
+        | Sealed | Messages | Parked | Cooldown | Verify | Watch | Work => None,
     }
 }
 

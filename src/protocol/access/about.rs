@@ -7,12 +7,12 @@ use crate::token::NewToken;
 
 /// What a request is about, for a reader of the trail. Requests that carry a secret or a document give nothing away here.
 pub fn about(request: &Request) -> String {
+    subject(request) + if request.is_dry_run() { ", dry run" } else { "" }
+}
+
+fn subject(request: &Request) -> String {
     match request {
-        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
-            format!("{}/{}", write.service, write.key)
-        }
-        Request::TryWrite(write) => format!("{}/{}{}", write.service, write.key, dry(true)),
-        Request::TryChange(trial) => format!("{}{}", about(&trial.clone().request()), dry(true)),
+        Request::Write { write, .. } => format!("{}/{}", write.service, write.key),
         Request::StartOp { goal, because, .. } => match because.is_empty() {
             true => goal_text(goal),
             false => format!("{}: {because}", goal_text(goal)),
@@ -31,10 +31,8 @@ pub fn about(request: &Request) -> String {
             other => format!("{node}: {other:?}"),
         },
         Request::SetService { name, replicas, .. } => format!("{name}: {replicas} copies"),
-        Request::CreateService { name, dry_run, .. } | Request::DropService { name, dry_run, .. } => {
-            format!("{name}{}", dry(*dry_run))
-        }
-        Request::SetSchemas { schemas, dry_run, .. } => format!("{} schemas{}", schemas.len(), dry(*dry_run)),
+        Request::CreateService { name, .. } | Request::DropService { name, .. } => name.clone(),
+        Request::SetSchemas { schemas, .. } => format!("{} schemas", schemas.len()),
         Request::Order { order, .. } => order_text(order),
         Request::Join { name, .. } => name.clone(),
         Request::BackupDirectory(step) => step.about(),
@@ -45,11 +43,6 @@ pub fn about(request: &Request) -> String {
             _ => String::new(),
         },
     }
-}
-
-/// A dry run that is done has changed nothing.
-fn dry(is_dry: bool) -> &'static str {
-    if is_dry { ", dry run" } else { "" }
 }
 
 fn goal_text(goal: &Goal) -> String {
@@ -188,7 +181,11 @@ mod tests {
                 };
                 let id = crate::id::RequestId(1);
                 let order = sample.value;
-                let told = about(&Request::Order { order, id });
+                let told = about(&Request::Order {
+                    order,
+                    id,
+                    dry_run: false,
+                });
                 assert!(told.starts_with(sample.variant), "{told}");
                 for part in parts {
                     assert!(told.contains(&part), "seed {seed}: {told} does not say {part}");

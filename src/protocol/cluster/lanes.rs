@@ -7,13 +7,12 @@
 //! | 52 to 63 | how many earlier lanes of the host had that number, because no id is used twice |
 //!
 //! Lane 2 of host `n1` is written `n1/2`, and its first successor `n1/2.1`.
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, ParseIdError, ShardId};
+use crate::id::{NodeId, ParseIdError};
 use crate::request::NodeStatus;
 use crate::shard::{ReplicaDescriptor, ShardDescriptor};
 
@@ -117,11 +116,8 @@ pub fn are_paired((a, of_a): (NodeId, usize), (b, of_b): (NodeId, usize)) -> boo
     a.lane() % count == b.lane() % count
 }
 
-/// The figures of lanes travel as counters of their host's status, because released clients cannot decode a new field.
-pub(crate) const COUNTER: &str = "lane.";
-
 /// What a lane is doing.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LaneState {
@@ -148,7 +144,7 @@ impl fmt::Display for LaneState {
 }
 
 /// One lane in its host's status.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct LaneStatus {
@@ -191,60 +187,6 @@ impl LaneStatus {
             store_bytes: status.store_bytes,
         }
     }
-
-    /// Adds the lane, and the shards that it holds, to its host's status.
-    pub fn add_to(&self, status: &mut NodeStatus, shards: impl Iterator<Item = ShardId>) {
-        let (lane, counters) = (self.lane, &mut status.counters);
-        let figures = [
-            ("state", self.state as u64),
-            ("replicas", self.replicas),
-            ("leaders", self.leaders),
-            ("busy_percent", self.busy_percent),
-            ("store_bytes", self.store_bytes),
-        ];
-        counters.extend(figures.map(|(name, value)| (format!("{COUNTER}{lane}.{name}"), value)));
-        counters.extend(
-            shards
-                .filter(|_| lane > 0)
-                .map(|shard| (format!("{COUNTER}{shard}"), lane.into())),
-        );
-    }
-
-    /// The lanes of a host, in order. A host with one lane lists none.
-    pub fn all_of(status: &NodeStatus) -> Vec<Self> {
-        let mut lanes = BTreeMap::new();
-        for (name, value) in counters(status) {
-            let Some((Ok(lane), figure)) = name.split_once('.').map(|(lane, figure)| (lane.parse(), figure)) else {
-                continue;
-            };
-            let lane = lanes.entry(lane).or_insert_with(|| Self::new(lane, LaneState::Waiting));
-            match (figure, value) {
-                ("state", 1) => lane.state = LaneState::Active,
-                ("state", 2) => lane.state = LaneState::Draining,
-                ("state", 3) => lane.state = LaneState::Lost,
-                ("replicas", _) => lane.replicas = value,
-                ("leaders", _) => lane.leaders = value,
-                ("busy_percent", _) => lane.busy_percent = value,
-                ("store_bytes", _) => lane.store_bytes = value,
-                _ => {}
-            }
-        }
-        lanes.into_values().collect()
-    }
-
-    /// The lanes of a host's replicas. Those in lane 0 are left out.
-    pub(crate) fn by_shard(status: &NodeStatus) -> BTreeMap<ShardId, u32> {
-        counters(status)
-            .filter_map(|(name, lane)| Some((name.parse().ok()?, lane as u32)))
-            .collect()
-    }
-}
-
-fn counters(status: &NodeStatus) -> impl Iterator<Item = (&str, u64)> {
-    status
-        .counters
-        .iter()
-        .filter_map(|(name, value)| Some((name.strip_prefix(COUNTER)?, *value)))
 }
 
 #[cfg(test)]

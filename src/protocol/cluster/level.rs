@@ -4,29 +4,25 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the formats of release bbddf4b |
-//! | 2 | the changes of release 0.2.0, which the constants of this module name |
-//! | 3 | the changes of release 0.3.0, which the other constants name |
+//! | 2 | the changes of release 0.2.0 |
+//! | 3 | the changes of release 0.3.0 |
+//! | 4 | the changes of release 0.4.0 |
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{DirectoryStep, ShardStep};
-use crate::commit::Commit;
 use crate::error::{Code, WireError};
 use crate::hello::PROTOCOL_NEWEST;
-use crate::id::{DIRECTORY_SHARD, Epoch, ShardId};
-use crate::inbox::{InboxQuery, InboxWrite};
-use crate::inspection::Topic;
+use crate::id::{DIRECTORY_SHARD, Epoch};
 use crate::key::Position;
-use crate::operator::{Order, Question};
-use crate::request::{Change, NodeStatus, ReplicaStatus, Request};
 use crate::shard::ShardDescriptor;
-use crate::trial::{ShardTrial, Trial};
 
-/// The lowest level.
+/// The level of a store or a shard that has recorded none.
 pub const BASE: u32 = 1;
+/// The lowest level at which this build serves: that of the previous release. Older data rises to it automatically.
+pub const SERVED: u32 = 3;
 /// The highest level that this build supports.
-pub const NEWEST: u32 = 3;
+pub const NEWEST: u32 = 4;
 
 /// A drop starts a new [generation](crate::generation) of the service's name.
 pub const GENERATIONS: u32 = 2;
@@ -140,7 +136,7 @@ pub const fn state_format(level: u32) -> u32 {
 pub fn version_text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         format!(
-            "{}\nfeature levels: {BASE} to {NEWEST}\nprotocol: {PROTOCOL_NEWEST} (serves clients of 1)\n\
+            "{}\nfeature levels: {SERVED} to {NEWEST}\nprotocol: {PROTOCOL_NEWEST}\n\
              state formats: {} to {STATE_FORMAT} (converts 2)\nlog format: {LOG_FORMAT}\nbackup format: {BACKUP_FORMAT}",
             env!("CARGO_PKG_VERSION"),
             state_format(BASE),
@@ -155,140 +151,6 @@ pub fn refusal(code: Code, feature: &str, needed: u32) -> WireError {
     WireError::new(code, text)
 }
 
-impl Request {
-    /// The level that a node must support to decode this request.
-    pub fn level(&self) -> u32 {
-        match self {
-            _ if let Some((_, level)) = self.recent_feature() => level,
-            _ if self.is_commit() => COMMITS,
-            _ if self.is_for_handlers() => HANDLERS,
-            Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
-            Request::Scan { .. } | Request::ShowIndexes { .. } | Request::Rebuild(_) => QUERIES,
-            Request::ChosenIdWrite(..) => CHOSEN_IDS,
-            Request::Routes(_) | Request::SchemaRevision { .. } => SMALL_LOOKUPS,
-            Request::BackupDirectory(step)
-                if matches!(**step, DirectoryStep::Report { .. } | DirectoryStep::SetMaxAge { .. }) =>
-            {
-                BACKUP_REPORTS
-            }
-            Request::BackupShard {
-                step: ShardStep::HoldAll { .. } | ShardStep::CutAll { .. },
-                ..
-            } => BATCHED_CUTS,
-            Request::BackupShard {
-                step: ShardStep::Journal(_) | ShardStep::ApplyCut(_),
-                ..
-            } => JOURNALS,
-            Request::BackupDirectory(step)
-                if matches!(**step, DirectoryStep::Follow(_) | DirectoryStep::Standby { .. }) =>
-            {
-                JOURNALS
-            }
-            Request::Salvage(_)
-            | Request::BackupShard {
-                step: ShardStep::Barrier,
-                ..
-            } => RECOVERY_IN_PLACE,
-            Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Recovery(_)) => RECOVERY_IN_PLACE,
-            Request::BackupDirectory(step) if matches!(**step, DirectoryStep::SetTokens(_)) => RESTORED_TOKENS,
-            Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
-            Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) => match order {
-                Order::Finalize { .. } => BASE + 1,
-                Order::CreateUserToken { .. } => USER_TOKENS,
-                Order::Access(_) => ACCESS_LISTS,
-                Order::SetRetention { .. } => RECLAIMING,
-                Order::SetQuota(_) => QUOTAS,
-                Order::CreateReplacementToken { .. } => HOSTS,
-                _ => BASE,
-            },
-            Request::Question(Question::Access) => ACCESS_LISTS,
-            Request::TryShard {
-                trial: ShardTrial::Close,
-                ..
-            } => DROP_TRIALS,
-            Request::Question(Question::Retention) => RECLAIMING,
-            Request::Question(Question::Quotas) => QUOTAS,
-            Request::Trust(_) => CERTIFICATES,
-            Request::Inspect(Topic::FileSystem) => HOSTS,
-            _ => BASE,
-        }
-    }
-
-    /// The name and the level of a feature of entities that came after level 2, if the request uses one.
-    #[doc(hidden)]
-    pub fn recent_feature(&self) -> Option<(&'static str, u32)> {
-        let restores = |commit: &Commit| {
-            commit
-                .restores_timers()
-                .then_some(("restoring a timer", LASTING_TIMERS))
-        };
-        match self {
-            Request::Write(write)
-            | Request::TracedWrite(write, _)
-            | Request::ChosenIdWrite(write, _)
-            | Request::TryWrite(write) => match &write.change {
-                Change::Commit(commit) => restores(commit),
-                Change::Inbox(write) => match &**write {
-                    InboxWrite::EarlyResults { .. } => Some(("keeping a lease", LASTING_LEASES)),
-                    InboxWrite::CallWithDeadline { .. } => Some(("a call's deadline", CALL_CONTROL)),
-                    InboxWrite::Cancel { .. } => Some(("cancelling a call", CALL_CONTROL)),
-                    InboxWrite::Turn(_) | InboxWrite::ToRun { .. } => Some(("a workflow", WORKFLOWS)),
-                    other => other.commits().find_map(restores),
-                },
-                _ => None,
-            },
-            Request::Inbox {
-                query: InboxQuery::Progress { .. },
-                ..
-            } => Some(("a call's progress", CALL_CONTROL)),
-            Request::Inbox {
-                query: InboxQuery::Journal { .. },
-                ..
-            } => Some(("a workflow", WORKFLOWS)),
-            Request::SkipTime { .. } => Some(("skipping time", WORKFLOWS)),
-            Request::PullAssignments { .. } => Some(("a worker", LASTING_LEASES)),
-            Request::Retained { .. }
-            | Request::SearchHistory(_)
-            | Request::Versions { .. }
-            | Request::EraseHistory { .. } => Some(("retained history", HISTORY)),
-            _ => None,
-        }
-    }
-
-    /// This request in a form that a node of this level can decode.
-    ///
-    /// # Errors
-    /// If there is no such form.
-    pub fn for_level(self, level: u32) -> Result<Self, WireError> {
-        match self {
-            _ if self.level() <= level.max(BASE) => Ok(self),
-            Request::PullAssignments { pull, .. } => Request::Pull(pull).for_level(level),
-            Request::Routes(_) => Ok(Request::Map),
-            _ if let Some((feature, needed)) = self.recent_feature() => {
-                Err(refusal(Code::ProtocolVersion, feature, needed))
-            }
-            _ if self.is_commit() => Err(refusal(Code::ProtocolVersion, "a commit", COMMITS)),
-            _ if self.is_for_handlers() => Err(refusal(Code::ProtocolVersion, "a handler", HANDLERS)),
-            Request::Scan { backward: true, .. } => Err(refusal(Code::ProtocolVersion, "descending order", QUERIES)),
-            Request::Scan { from, to, limit, .. } => Ok(Request::List {
-                from,
-                to,
-                limit,
-                documents: false,
-            }),
-            Request::ChosenIdWrite(write, trace) => Ok(Request::write(write, trace)),
-            // A backup belongs before the finalize, which cannot be undone.
-            Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. }
-                if self.level() == BACKUPS =>
-            {
-                let text = "backups need release 0.2.0 or newer on every node: upgrade the remaining nodes";
-                Err(WireError::new(Code::ProtocolVersion, text))
-            }
-            _ => Err(refusal(Code::ProtocolVersion, "this request", self.level())),
-        }
-    }
-}
-
 /// How far a node is in finalizing. Nodes exchange this with their reports, once finalizing has begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -301,18 +163,19 @@ pub struct Progress {
     pub active: u32,
 }
 
-impl Default for Progress {
-    fn default() -> Self {
+impl Progress {
+    /// A node at this level, with no finalizing under way.
+    pub fn at(level: u32) -> Self {
         Self {
-            target: BASE,
-            fenced: BASE,
-            active: BASE,
+            target: level,
+            fenced: level,
+            active: level,
         }
     }
 }
 
-/// The levels of one node. They travel as named counters, because released clients cannot decode a new field of [`NodeStatus`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The levels of one node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeLevels {
     /// The highest level that its binary supports.
@@ -327,9 +190,6 @@ pub struct NodeLevels {
     pub shards_behind: u64,
 }
 
-const LEVEL: &str = "feature_level.";
-pub(crate) const RECOUNTING: &str = "recounting.";
-
 impl NodeLevels {
     /// The levels of a node whose replicas have the given levels.
     pub fn new(supported: u32, progress: Progress, replicas: impl Iterator<Item = u32>) -> Self {
@@ -342,56 +202,6 @@ impl NodeLevels {
             shards_behind: behind.len() as u64,
         }
     }
-
-    /// Reads them from a status. A node that reports none is at level 1.
-    pub fn of(status: &NodeStatus) -> Self {
-        let read = |name| counter(status, LEVEL, name);
-        let level = |name| read(name).and_then(|level| level.try_into().ok()).unwrap_or(BASE);
-        Self {
-            supported: level("supported"),
-            fenced: level("fenced"),
-            active: level("active"),
-            shards: level("shards"),
-            shards_behind: read("shards_behind").unwrap_or(0),
-        }
-    }
-
-    /// Adds them to a status, with the shards that the node is recounting.
-    pub fn add_to(self, status: &mut NodeStatus, recounting: impl Iterator<Item = ShardId>) {
-        let levels = [
-            ("supported", self.supported.into()),
-            ("fenced", self.fenced.into()),
-            ("active", self.active.into()),
-            ("shards", self.shards.into()),
-            ("shards_behind", self.shards_behind),
-        ];
-        let counters = &mut status.counters;
-        counters.extend(levels.map(|(name, value)| (format!("{LEVEL}{name}"), value)));
-        counters.extend(recounting.map(|shard| (format!("{RECOUNTING}{shard}"), 1)));
-    }
-
-    /// Whether this counter holds one of the levels.
-    #[doc(hidden)]
-    pub fn is_level(name: &str) -> bool {
-        name.starts_with(LEVEL)
-    }
-
-    /// Whether [`NodeLevels::add_to`] writes this counter. Those are gauges, and count no events.
-    pub fn owns_counter(name: &str) -> bool {
-        [LEVEL, RECOUNTING, crate::reclaim::COUNTER]
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
-    }
-}
-
-fn counter(status: &NodeStatus, prefix: &str, name: &str) -> Option<u64> {
-    let mut counters = status.counters.iter();
-    counters.find_map(|(full, value)| (full.strip_prefix(prefix) == Some(name)).then_some(*value))
-}
-
-/// Whether the entities and bytes of this replica are estimates.
-pub fn is_estimate(status: &NodeStatus, replica: &ReplicaStatus) -> bool {
-    crate::ShardCounters::of(status).is_estimate(replica)
 }
 
 /// False only if the shard's totals were never halved. Level 1 keeps no record of that, so a move can look like a split.

@@ -106,7 +106,7 @@ pub enum Order {
         /// Its role.
         role: crate::principal::Role,
     },
-    /// Refuses this name from now on. At feature level 1, it only gets no further certificate.
+    /// Refuses this name from now on.
     RemoveUser {
         /// The name.
         name: String,

@@ -1,8 +1,8 @@
 //! Names of settings: the keys of `isxd`'s configuration, and the environment variables of both programs.
 use crate::spelling::nearest;
 
-/// The keys of release bbddf4b. The length is part of the type, so later keys are only in [`daemon_keys`].
-pub const DAEMON_KEYS: [&str; 28] = [
+/// The keys of `isxd.toml`.
+pub const DAEMON_KEYS: &[&str] = &[
     "cluster.id",
     "cluster.name",
     "node.id",
@@ -31,19 +31,13 @@ pub const DAEMON_KEYS: [&str; 28] = [
     "telemetry.request_metrics",
     "telemetry.sampling",
     "dev.faults",
+    "http.certificate",
+    "http.key",
+    "http.idle_timeout_s",
+    "runtime.leases",
+    "runtime.lanes",
+    "runtime.drain_lanes",
 ];
-
-/// All keys of isxd's configuration that a variable can override.
-pub fn daemon_keys() -> impl Iterator<Item = &'static &'static str> {
-    DAEMON_KEYS.iter().chain(&[
-        "http.certificate",
-        "http.key",
-        "http.idle_timeout_s",
-        "runtime.leases",
-        "runtime.lanes",
-        "runtime.drain_lanes",
-    ])
-}
 
 /// Variables that `isxctl` reads.
 pub const TOOL_VARIABLES: [&str; 6] = [
@@ -66,7 +60,7 @@ pub fn variable(key: &str) -> String {
 /// another program made, such as Kubernetes for a service called `isx`.
 pub fn misspelt(name: &str) -> Option<String> {
     let rest = name.strip_prefix("ISX_").or_else(|| name.strip_prefix("ISXD_"))?;
-    let known = || daemon_keys().map(|key| variable(key));
+    let known = || DAEMON_KEYS.iter().map(|key| variable(key));
     let known: Vec<String> = known()
         .chain(TOOL_VARIABLES.map(str::to_owned))
         .chain(CONTAINER_VARIABLES.map(str::to_owned))
@@ -87,7 +81,7 @@ mod tests {
 
     #[test]
     fn each_variable_is_found_in_spite_of_a_mistake() {
-        let variables = daemon_keys().map(|key| variable(key));
+        let variables = DAEMON_KEYS.iter().map(|key| variable(key));
         for name in variables.chain(TOOL_VARIABLES.map(str::to_owned)) {
             assert_eq!(misspelt(&name), None);
             let rest = &name["ISX_".len()..];

@@ -14,10 +14,6 @@ mod large;
 
 pub use crate::shard::{ABSORBED_KEPT, Frozen, ReplicaDescriptor, ReplicaRole, Sealed, ShardDescriptor};
 
-#[doc(hidden)]
-#[deprecated(note = "use `Frozen`")]
-pub type Held = Frozen;
-
 /// Where a node stands in the life of a member; how well it is, is another question (`Health`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

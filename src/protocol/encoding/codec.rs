@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::decode::{DecodeError, Decoder};
+use crate::form::{Form, Writer};
 
 /// Largest frame, without its length field. Unit: bytes. Holds the largest document (1 MiB), a full append, or a
 /// full listing with room to spare.
@@ -40,6 +41,12 @@ pub enum CodecError {
     /// A value that can't be written.
     #[error("a value that can't be written: {0}")]
     Unwritable(postcard::Error),
+    /// A variant or a field that the other end's release lacks.
+    #[error("`{0}` needs a newer release at the other end: upgrade all nodes")]
+    TooNew(&'static str),
+    /// A request that only programs of older releases than the previous one send.
+    #[error("the request is one of release 0.2.0 or earlier: upgrade the program")]
+    TooOld,
     /// A value that does not end where its frame does.
     #[error("{0} bytes behind the value")]
     Trailing(usize),
@@ -47,12 +54,28 @@ pub enum CodecError {
 
 /// Appends `value` as a frame. Fails where it would be over [`FRAME_BYTES_MAX`]; `out` is unchanged then.
 pub fn encode_frame<T: Serialize>(value: &T, out: &mut BytesMut) -> Result<(), CodecError> {
+    framed(out, |out| {
+        postcard::serialize_with_flavor(value, out).map_err(CodecError::Unwritable)
+    })
+}
+
+/// The same in the form of an earlier release.
+pub fn encode_frame_in<T: Serialize>(form: &'static Form, value: &T, out: &mut BytesMut) -> Result<(), CodecError> {
+    framed(out, |output| {
+        value.serialize(&mut Writer {
+            form,
+            inner: postcard::Serializer { output },
+        })
+    })
+}
+
+fn framed(out: &mut BytesMut, write: impl FnOnce(Appender<'_>) -> Result<(), CodecError>) -> Result<(), CodecError> {
     let start = out.len();
     out.put_u32_le(0);
     out.put_u8(FRAME_FORMAT);
-    if let Err(error) = postcard::serialize_with_flavor(value, Appender(out)) {
+    if let Err(error) = write(Appender(out)) {
         out.truncate(start);
-        return Err(CodecError::Unwritable(error));
+        return Err(error);
     }
     let length = out.len() - start - 4;
     if length > FRAME_BYTES_MAX {
@@ -101,6 +124,11 @@ pub fn decode<T: DeserializeOwned>(content: &[u8]) -> Result<T, CodecError> {
 /// The same for values whose lists have at most so many items, all together.
 pub fn decode_within<T: DeserializeOwned>(content: &[u8], items: usize) -> Result<T, CodecError> {
     read(Decoder::within(content, items))
+}
+
+/// The same for a value in the form of an earlier release.
+pub fn decode_in<T: DeserializeOwned>(form: &'static Form, content: &[u8], items: usize) -> Result<T, CodecError> {
+    read(Decoder::within(content, items).in_form(form))
 }
 
 /// A value, and a second one if bytes follow it.

@@ -8,6 +8,8 @@ use std::fmt;
 
 use serde::de::{self, DeserializeSeed, IntoDeserializer, Visitor};
 
+use crate::form::Form;
+
 /// How deep values lie in one another at most: each struct, tuple, list, map, option and enum counts one. The deepest that
 /// any type of isx can be is tested to be well below, and this many take a small part of a thread's stack. Unit: levels.
 pub const DEPTH_MAX: u32 = 48;
@@ -82,6 +84,8 @@ pub struct Decoder<'de> {
     items: usize,
     /// What their items may still take in memory. Unit: bytes.
     memory: usize,
+    /// The earlier layout that the bytes have, if any.
+    form: Option<&'static Form>,
 }
 
 impl<'de> Decoder<'de> {
@@ -98,7 +102,38 @@ impl<'de> Decoder<'de> {
             depth: 0,
             items,
             memory: LISTS_FREE.saturating_add(bytes.len().saturating_mul(LISTS_PER_BYTE)),
+            form: None,
         }
+    }
+
+    pub(crate) fn in_form(self, form: &'static Form) -> Self {
+        Self {
+            form: Some(form),
+            ..self
+        }
+    }
+
+    /// The fields of a struct, or of a variant.
+    #[inline]
+    fn named_fields<V: Visitor<'de>>(&mut self, of: (&str, &str), fields: &[&str], visitor: V) -> Result<V::Value> {
+        self.fields(
+            self.form.map_or(fields.len(), |form| form.count_fields(of, fields)),
+            visitor,
+        )
+    }
+
+    /// Reads a variant's number, and returns its place among these variants.
+    fn variant(&mut self, name: &str, variants: &[&str]) -> Result<u32> {
+        let index = self.number(32)? as u32;
+        let Some(earlier) = self.form.and_then(|form| form.variants_of(name)) else {
+            return Ok(index);
+        };
+        let place = variants
+            .iter()
+            .position(|known| earlier.get(index as usize) == Some(known));
+        place
+            .map(|place| place as u32)
+            .ok_or_else(|| de::Error::custom(format_args!("{name} has no variant {index}")))
     }
 
     /// What has not been read.
@@ -452,21 +487,25 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
     #[inline]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        self.fields(fields.len(), visitor)
+        self.named_fields((name, ""), fields, visitor)
     }
 
     #[inline]
     fn deserialize_enum<V: Visitor<'de>>(
         self,
-        _: &'static str,
-        _: &'static [&'static str],
+        name: &'static str,
+        variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        self.deeper(|decoder| visitor.visit_enum(Choice(decoder)))
+        self.deeper(|decoder| {
+            let index = decoder.variant(name, variants)?;
+            let of = (name, variants.get(index as usize).copied().unwrap_or_default());
+            visitor.visit_enum(Choice { decoder, index, of })
+        })
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
@@ -479,7 +518,12 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
 }
 
 /// An enum's value: which variant, and what is in it.
-struct Choice<'a, 'de>(&'a mut Decoder<'de>);
+struct Choice<'a, 'de> {
+    decoder: &'a mut Decoder<'de>,
+    index: u32,
+    /// The names of the enum and the variant.
+    of: (&'static str, &'static str),
+}
 
 impl<'de> de::EnumAccess<'de> for Choice<'_, 'de> {
     type Error = DecodeError;
@@ -487,8 +531,7 @@ impl<'de> de::EnumAccess<'de> for Choice<'_, 'de> {
 
     #[inline]
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self)> {
-        let index = self.0.number(32)? as u32;
-        let variant = seed.deserialize(IntoDeserializer::<DecodeError>::into_deserializer(index))?;
+        let variant = seed.deserialize(IntoDeserializer::<DecodeError>::into_deserializer(self.index))?;
         Ok((variant, self))
     }
 }
@@ -502,17 +545,17 @@ impl<'de> de::VariantAccess<'de> for Choice<'_, 'de> {
 
     #[inline]
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value> {
-        seed.deserialize(self.0)
+        seed.deserialize(self.decoder)
     }
 
     #[inline]
     fn tuple_variant<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value> {
-        self.0.fields(count, visitor)
+        self.decoder.fields(count, visitor)
     }
 
     #[inline]
     fn struct_variant<V: Visitor<'de>>(self, fields: &'static [&'static str], visitor: V) -> Result<V::Value> {
-        self.0.fields(fields.len(), visitor)
+        self.decoder.named_fields(self.of, fields, visitor)
     }
 }
 

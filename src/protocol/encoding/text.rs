@@ -233,8 +233,6 @@ rules! {
     "Request::Ledger" "resume": 0, RESUME_BYTES_MAX, Any;
     "Request::MessageOutcome" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::MessageOutcome" "service": 1, POSITION_BYTES_MAX, Service;
-    "Request::Operations" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
-    "Request::Operations" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::Reservations" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::Reservations" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::Retained" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
@@ -280,8 +278,6 @@ rules! {
     "Timer" "action": 1, NAME_BYTES_MAX, Line;
     "Timer" "data": 0, crate::timer::DATA_BYTES_MAX, Any;
     "Timer" "name": 1, WORD_BYTES_MAX, Word;
-    "Trial::SetService" "name": 0, POSITION_BYTES_MAX, Service;
-    "Trial::StartOp" "because": 0, REASON_BYTES_MAX, Line;
     "TrustStep::AddKey" "key": 1, PEM_BYTES_MAX, Lines;
     "TrustStep::SetAuthorities" "authorities": 1, 4 * PEM_BYTES_MAX, Lines;
     "TrustStep::SetAuthorities" "expected": 1, 4 * PEM_BYTES_MAX, Lines;

@@ -6,7 +6,7 @@ use crate::change::prefix_range;
 use crate::error::Code;
 use crate::id::base32;
 use crate::key::{KeyOrder, KeyRange, Position};
-use crate::request::{LIST_ITEMS_MAX, ListItem, Request};
+use crate::request::{LIST_ITEMS_MAX, ListContent, ListItem, Request};
 
 /// What is left of a listing.
 #[derive(Debug, Clone)]
@@ -96,7 +96,7 @@ impl Listing {
             } else {
                 room.min(LIST_ITEMS_MAX)
             },
-            documents,
+            content: ListContent::with_documents(documents),
         })
     }
 

@@ -145,7 +145,7 @@ async fn arrived<L: Lookup>(
     };
     match cluster.lookup(Request::Inbox { service, key, query }).await {
         Ok(Response::Inbox(answer)) if *answer == InboxResponse::Flag(true) => return Ok(MessageState::Pending),
-        Err(error) if !matches!(L::code(&error), Some(Code::ProtocolVersion | Code::Forbidden)) => return Err(error),
+        Err(error) if L::code(&error) != Some(Code::Forbidden) => return Err(error),
         _ => {}
     }
     // The receiver comes first, so that a refusal in transit is seen at one of the two.
@@ -184,8 +184,8 @@ async fn arrived<L: Lookup>(
         .await
     {
         Ok(Response::MessageOutcome(Some(state))) => Ok(state),
-        Err(error) if L::code(&error) != Some(Code::ProtocolVersion) => Err(error),
-        // Feature level 1 keeps only the latest refusals.
+        Err(error) => Err(error),
+        // Feature level 1 kept only the latest refusals.
         _ if latest.iter().all(|refusal| refusal.wall_ms >= sent_ms) => Ok(MessageState::Delivered),
         _ => Ok(MessageState::Applied),
     }
@@ -232,30 +232,8 @@ pub async fn reservations<L: Lookup>(
     numbers: Vec<u64>,
 ) -> Result<Reservations, L::Error> {
     let (service, key) = names(requester);
-    let request = Request::Reservations {
-        service: service.clone(),
-        key: key.clone(),
-        numbers: numbers.clone(),
-    };
-    let response = match cluster.lookup(request).await {
-        Err(error) if L::code(&error) == Some(Code::ProtocolVersion) => {
-            cluster.lookup(Request::Operations { service, key }).await?
-        }
-        other => other?,
-    };
-    match response {
+    match cluster.lookup(Request::Reservations { service, key, numbers }).await? {
         Response::Reservations(found) => Ok(found),
-        Response::Operations(mut all) => {
-            all.retain(|known| numbers.is_empty() || numbers.contains(&known.operation));
-            let wanted = match numbers.len() {
-                0 => all.iter().map(|known| known.operation).max().unwrap_or(0),
-                count => count as u64,
-            };
-            Ok(Reservations::new(
-                all.into_iter().map(Reservation::from).collect(),
-                wanted,
-            ))
-        }
         other => Err(L::unexpected(&other)),
     }
 }

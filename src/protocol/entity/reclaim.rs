@@ -4,8 +4,6 @@ use std::ops::{AddAssign, SubAssign};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::ShardId;
-use crate::request::NodeStatus;
 use crate::schema::index;
 
 /// The services that reclaim deleted entities. It travels with the map.
@@ -89,9 +87,6 @@ impl SubAssign for Residue {
     }
 }
 
-/// Starts the names of a status's counters of deleted entities. Released clients cannot decode a new field.
-pub(crate) const COUNTER: &str = "deleted.";
-
 impl Residue {
     pub fn map(self, change: impl Fn(i64) -> i64) -> Self {
         Self {
@@ -101,17 +96,4 @@ impl Residue {
             sources: change(self.sources),
         }
     }
-
-    pub fn add_to(self, status: &mut NodeStatus, shard: ShardId) {
-        for (unit, count) in [("entities", self.deleted), ("bytes", self.deleted_bytes)] {
-            if count > 0 {
-                status.counters.push((format!("{COUNTER}{shard}.{unit}"), count as u64));
-            }
-        }
-    }
-}
-
-/// The deleted entities that a shard keeps, and their bytes, from its leader's status. Feature level 1 does not count them.
-pub fn deleted(leader: &NodeStatus, shard: ShardId) -> Option<(u64, u64)> {
-    crate::ShardCounters::of(leader).deleted(shard)
 }

@@ -4,9 +4,9 @@ pub mod inspection;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "internal")]
 pub mod observation;
-#[allow(missing_docs, reason = "internal")]
-pub(super) mod shard_counters;
 pub(super) mod status;
+#[allow(missing_docs, reason = "internal")]
+pub mod timeline;
 pub mod trace;
 pub mod verify;
 pub mod waits;

@@ -2,10 +2,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::request::NodeStatus;
 
-/// An observation travels as JSON in the name of a counter, because released clients cannot decode a new field.
-pub(super) const COUNTER: &str = "observed=";
 /// The longest reason for an exit. Unit: characters.
 const REASON_MAX: usize = 300;
 /// The reason of a node that was stopped on purpose.
@@ -50,20 +47,4 @@ pub enum Observation {
 pub fn reason(text: &str) -> String {
     let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     printable.take(REASON_MAX).collect()
-}
-
-impl Observation {
-    pub fn add_to(&self, status: &mut NodeStatus) {
-        let json = serde_json::to_string(self).expect("an observation is plain data");
-        status.counters.push((format!("{COUNTER}{json}"), 0));
-    }
-
-    /// Leaves out the kinds that this build does not know.
-    pub fn all_of(status: &NodeStatus) -> impl Iterator<Item = Self> {
-        let names = status
-            .counters
-            .iter()
-            .filter_map(|(name, _)| name.strip_prefix(COUNTER));
-        names.filter_map(|json| serde_json::from_str(json).ok())
-    }
 }

@@ -3,7 +3,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{ClusterId, NodeId};
 use crate::inspection::NodeLoad;
+use crate::lanes::{LaneState, LaneStatus};
+use crate::level::NodeLevels;
+use crate::observation::Observation;
 use crate::shard::{ReplicaDescriptor, ShardDescriptor};
+use crate::timeline::Timeline;
 use crate::waits::Wait;
 
 /// How a node sees itself and its cluster. Needs no quorum and no other node.
@@ -45,28 +49,51 @@ pub struct NodeStatus {
     pub waits: Vec<Wait>,
     /// How busy it is. The driver fills this in.
     pub load: NodeLoad,
+    /// Its feature levels.
+    #[serde(default)]
+    pub levels: NodeLevels,
+    /// The base address of its HTTPS gateway.
+    #[serde(default)]
+    pub gateway: Option<String>,
+    /// What it has observed of its peers, and of its own earlier runs.
+    #[serde(default)]
+    pub observations: Vec<Observation>,
+    /// The lanes of its host, in order. A host with one lane lists none.
+    #[serde(default)]
+    pub lanes: Vec<LaneStatus>,
+    /// Known on the nodes that hold the directory.
+    #[serde(default)]
+    pub backups: BackupTimes,
+    /// Its recent requests. Only the answer to `StatusOf` has them.
+    #[serde(default)]
+    pub timeline: Option<Timeline>,
 }
 
-/// The gateway's address travels in the name of a counter, because released clients cannot decode a new field.
-const GATEWAY: &str = "gateway=";
+/// How recent the cluster's backups are. Unit: ms since 1970.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTimes {
+    /// The cut of the last complete backup.
+    pub last_ms: Option<u64>,
+    /// Since when a cluster without a backup has expected one.
+    pub expected_ms: Option<u64>,
+    /// The latest time that the continuous backup can restore.
+    pub restorable_ms: Option<u64>,
+    /// The time of a standby's data.
+    pub standby_ms: Option<u64>,
+}
 
 impl NodeStatus {
-    /// The base address of its HTTPS gateway. `None` if it has none, or runs a release that does not report it.
-    pub fn gateway(&self) -> Option<&str> {
-        self.counters.iter().find_map(|(name, _)| name.strip_prefix(GATEWAY))
-    }
-
-    /// Sets what [`NodeStatus::gateway`] returns. Call it at most once.
-    pub fn set_gateway(&mut self, url: &str) {
-        self.counters.push((format!("{GATEWAY}{url}"), 0));
-    }
-
-    /// The counters, without those that carry the gateway's address, an observation or a lane's figures.
-    pub fn counts(&self) -> impl Iterator<Item = &(String, u64)> {
-        let prefixes = [GATEWAY, super::observation::COUNTER, crate::lanes::COUNTER];
+    /// The value of a counter, or 0.
+    pub fn counter(&self, name: &str) -> u64 {
         self.counters
             .iter()
-            .filter(move |(name, _)| !prefixes.iter().any(|prefix| name.starts_with(prefix)))
+            .find(|(known, _)| known == name)
+            .map_or(0, |(_, count)| *count)
+    }
+
+    /// Whether a replica that the status lacks may be gone with the files of a lane.
+    pub fn has_lost_lane(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.state == LaneState::Lost)
     }
 }
 
@@ -88,6 +115,7 @@ macro_rules! figures {
 figures! {
     figures: uptime_ms store_bytes disk_free_bytes disk_total_bytes log_sync_us,
     others: node name cluster version replicas peers directory_leader counters certificate_ends_ms findings wall_ms waits load
+        levels gateway observations lanes backups timeline
 }
 
 /// One copy of a shard, as its node sees it.
@@ -124,6 +152,15 @@ pub struct ReplicaStatus {
     pub leaderless_ms: Option<u64>,
     /// Whether it sleeps: it sends no heartbeats until a request wakes it.
     pub is_asleep: bool,
+    /// Whether `entities` and `bytes` are estimates, as after a split.
+    #[serde(default)]
+    pub is_estimate: bool,
+    /// The deleted entities that it keeps, and their bytes.
+    #[serde(default)]
+    pub deleted: (u64, u64),
+    /// The lane of its host that holds it.
+    #[serde(default)]
+    pub lane: u32,
 }
 
 /// Another node, as heard from here.

@@ -121,6 +121,8 @@ wait_codes! {
     Verify "VERIFY", None, "is verifying its replicas", "all rows have been read";
     Watch "WATCH", None, "has watches that wait for a change", "an entity changes, or the watches time out";
     Throttled "CALLER_THROTTLED", Some(0), "is refused as busy, because it is over its limit", "it reduces its load";
+    Work "WORK", None, "has workers that wait for tasks, or callers that wait for replies", "a task or a reply arrives, or the requests time out";
+    BackupStep "BACKUP_STEP", Some(3_000), "waits for its shards to answer a step of a backup", "they answer, or the step times out";
 }
 
 impl fmt::Display for WaitCode {

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::IndexState;
-use crate::level;
 
 /// Bounds the lag if the shard that is asked is cut off from the directory, while others have a new schema.
 const LIFETIME: Duration = Duration::from_secs(10);
@@ -37,7 +36,7 @@ impl IndexCache {
         let mut all = self.lock();
         let recent_key = all.remove(service).map_or_else(|| "0".to_owned(), |old| old.recent_key);
         all.retain(|_, cached| now < cached.fetched + LIFETIME);
-        if state.level >= level::SMALL_LOOKUPS && state.unbuilt.is_empty() && state.upgrading.is_empty() {
+        if state.unbuilt.is_empty() && state.upgrading.is_empty() {
             let cached = Cached {
                 state: Arc::new(state),
                 recent_key,

@@ -7,11 +7,10 @@ use super::candidates::Candidates;
 use super::filter::two_readings;
 use super::plan::{Plan, starting_with};
 use super::{Failure, IndexState, Query, QueryPage, Reader, SORTED_MAX};
-use crate::error::Code;
-use crate::request::{Entity, ListItem, Request, Response};
+use crate::listing;
+use crate::request::{Entity, ListContent, ListItem, Request, Response};
 use crate::schema::column::{INDEXED_ITEMS_MAX, OVERFLOW};
 use crate::schema::{Document, included, index};
-use crate::{level, listing};
 
 /// Most entries in one request.
 const ENTRIES_MAX: usize = 1_000;
@@ -31,25 +30,9 @@ pub async fn index_state<R: Reader>(reader: &mut R, service: &str) -> Result<Ind
         })
         .await
     {
-        Ok(Response::Indexes(state)) => return Ok(*state),
-        Ok(other) => return Err(Failure::Unexpected(other.into())),
-        Err(error) if R::code(&error) == Some(Code::ProtocolVersion) => {}
-        Err(error) => return Err(Failure::Read(error)),
-    }
-    // A level 1 node needs two requests.
-    let service = Some(service);
-    let schemas = reader
-        .ask(Request::ShowSchemas { service })
-        .await
-        .map_err(Failure::Read)?;
-    match (schemas, reader.ask(Request::Map).await.map_err(Failure::Read)?) {
-        (Response::Schemas(records), Response::Map(map)) => Ok(IndexState {
-            schema: records.into_iter().next().map(|newest| newest.schema),
-            level: level::BASE,
-            unbuilt: map.policy.unbuilt.into_iter().collect(),
-            upgrading: Vec::new(),
-        }),
-        (Response::Schemas(_), other) | (other, _) => Err(Failure::Unexpected(other.into())),
+        Ok(Response::Indexes(state)) => Ok(*state),
+        Ok(other) => Err(Failure::Unexpected(other.into())),
+        Err(error) => Err(Failure::Read(error)),
     }
 }
 
@@ -136,11 +119,9 @@ async fn page<R: Reader>(reader: &mut R, query: &Query, state: &IndexState) -> R
     let plan = Plan::new(query, state, R::TOKEN_PREFIX)?;
     let name = &plan.access.service;
     if plan.access.is_unbuilt && !query.allow_partial {
-        return Err(Failure::Unbuilt(if state.level < level::QUERIES {
-            format!("{name} is not built yet: isxctl index rebuild {name}")
-        } else {
-            format!("{name} is not built yet: the cluster is building it, so retry later")
-        }));
+        return Err(Failure::Unbuilt(format!(
+            "{name} is not built yet: the cluster is building it, so retry later"
+        )));
     }
     if plan.access.has_list {
         check_overflow(reader, &plan, &query.service).await?;
@@ -210,12 +191,7 @@ async fn page<R: Reader>(reader: &mut R, query: &Query, state: &IndexState) -> R
     }
     let (items, end) = candidates.finish(cut);
     let next = end.map(|cut| format!("{}{}", R::TOKEN_PREFIX, plan.token(&cut)));
-    // Another node may get the continuation, and an older one could not read a bound one.
-    let scope = if state.level >= level::ONE_GRAMMAR {
-        plan.scope(query)
-    } else {
-        String::new()
-    };
+    let scope = plan.scope(query);
     Ok(QueryPage {
         items,
         next: next.map(|token| listing::bind(token, &scope)),
@@ -273,11 +249,11 @@ impl<'p> Entries<'p> {
     ) -> Result<Vec<ListItem>, Failure<R::Error>> {
         let backward = self.plan.access.backward;
         if self.fetched.is_empty() {
-            let request = Request::Scan {
+            let request = Request::List {
                 from: self.plan.position(&self.unread.start),
                 to: self.plan.position(&self.unread.end),
                 limit: wanted.min(ENTRIES_MAX) as u32,
-                backward,
+                content: ListContent::Candidates { backward },
             };
             match reader.ask(request).await.map_err(Failure::Read)? {
                 Response::Listed { items, next } => {
@@ -315,7 +291,7 @@ impl<'p> Entries<'p> {
     }
 }
 
-/// See [`Request::Scan`].
+/// See [`ListContent::Candidates`].
 fn is_live(entry: &ListItem) -> bool {
     entry.bytes > 0
 }

@@ -14,7 +14,7 @@ use crate::path::Path;
 use crate::predicate::Operator;
 use crate::schema::column::{COLUMNS_MAX, Column, INSTANT, encode, stored};
 use crate::schema::{Document, Field, FieldType, Schema, index};
-use crate::{grammar, level, listing};
+use crate::{grammar, listing};
 
 /// Truncation leaves at least this many bytes of a value in its entry.
 const STEM_BYTES: usize = index::VALUE_BYTES_MAX - 4;
@@ -153,8 +153,7 @@ impl Plan {
     /// Returns `None` if this index does not help, or may lack matching entities.
     fn access_by(&self, service: &str, field: &Field, state: &IndexState) -> Option<Access> {
         let name = index::service_of(service, &field.name);
-        let is_textual =
-            field.kind == FieldType::Timestamp && (state.level < level::QUERIES || state.upgrading.contains(&name));
+        let is_textual = field.kind == FieldType::Timestamp && state.upgrading.contains(&name);
         let columns = field.columns();
         let mut access = Access {
             is_unbuilt: state.unbuilt.contains(&name),

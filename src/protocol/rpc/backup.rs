@@ -25,10 +25,6 @@ pub const HOLD_MS_MAX: u64 = 30_000;
 pub const BATCH_SHARDS_MAX: usize = 1_024;
 /// The most bytes of records in one request. Only a single record may need this many.
 pub const RECORDS_BYTES_MAX: usize = 7 << 20;
-/// The counter in a node's status that gives the time of the last backup, in ms since 1970.
-pub const LAST_BACKUP_COUNTER: &str = "backup.last_ms";
-/// In a cluster without a backup, the counter that gives the time since which one is expected, in ms since 1970.
-pub const BACKUP_EXPECTED_COUNTER: &str = "backup.expected_ms";
 /// The default age at which a backup is overdue. A daily backup may take two hours.
 pub const MAX_AGE_MS: u64 = 26 * 3_600_000;
 /// A backup that is dated further ahead than this was taken under a wrong clock, and its age is unknown.

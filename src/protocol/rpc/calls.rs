@@ -12,7 +12,7 @@ use crate::id::{DIRECTORY_SHARD, RequestId};
 use crate::inbox::{InboxQuery, InboxWrite};
 use crate::key::Position;
 use crate::principal::Role;
-use crate::request::Request;
+use crate::request::{ListContent, Request};
 use crate::target::Target;
 use crate::write::{Change, Write};
 
@@ -48,7 +48,11 @@ macro_rules! calls {
 
             /// The variant's name and kind.
             pub fn call(&self) -> Call {
-                match self { $(Request::$name { .. } => Call { name: stringify!($name), kind: Kind::$kind },)* }
+                let call = match self { $(Request::$name { .. } => Call { name: stringify!($name), kind: Kind::$kind },)* };
+                match self {
+                    Request::Write { dry_run: true, .. } => Call { kind: Kind::Read, ..call },
+                    _ => call,
+                }
             }
 
             /// The least role that may ask it.
@@ -67,13 +71,13 @@ macro_rules! calls {
             /// whose answer is not known may have happened.
             #[allow(unused_variables, reason = "a row names the fields that any of its columns uses")]
             pub fn id(&self) -> Option<RequestId> {
-                match self { $(calls!(@pattern $name $fields) => $id,)* }
+                match self { _ if self.is_dry_run() => None, $(calls!(@pattern $name $fields) => $id,)* }
             }
 
             /// The counter under which a node counts it.
             #[allow(unused_variables, reason = "a row names the fields that any of its columns uses")]
             pub fn counter(&self) -> &'static str {
-                match self { $(calls!(@pattern $name $fields) => $counter,)* }
+                match self { _ if self.is_dry_run() => "dry_run", $(calls!(@pattern $name $fields) => $counter,)* }
             }
         }
     };
@@ -87,14 +91,14 @@ use Role::{Admin, Nobody, Node, Viewer};
 calls! {
     // Variant and fields: kind, role, target, id, counter.
     Get { service, key }: Read, Viewer, at(service, key), None, "get";
-    Write(write): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
-    List { from, .. }: Read, Viewer, Target::Position(from.clone()), None, "list";
+    Write { write, .. }: Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
+    List { from, to, content, .. }: Read, Viewer, list_start(from, to, *content), None, "list";
     Children { service, key, .. }: Read, Viewer, at(service, key), None, "children";
     ShowPair { service, key, .. }: Read, Viewer, at(service, key), None, "activities";
     Activities { service, key, .. }: Read, Viewer, at(service, key), None, "activities";
     ListActivities { from, .. }: Read, Viewer, Target::Position(from.clone()), None, "activities";
     ShowRequest { service, key, .. }: Read, Viewer, at(service, key), None, "show_request";
-    Operations { service, key }: Read, Viewer, at(service, key), None, "ledger";
+    Reservations { service, key, .. }: Read, Viewer, at(service, key), None, "ledger";
     Ledger { from, .. }: Read, Viewer, Target::Position(from.clone()), None, "ledger";
     Map { .. }: Local, Viewer, Target::Any, None, "map";
     Status { .. }: Local, Viewer, Target::Any, None, "status";
@@ -116,10 +120,10 @@ calls! {
     ShowSettings { .. }: Operator, Viewer, DIRECTORY, None, "admin";
     SetSettings { id, .. }: Operator, Admin, DIRECTORY, Some(*id), "admin";
     SetService { id, .. }: Operator, Admin, DIRECTORY, Some(*id), "admin";
-    CreateService { id, dry_run, .. }: Operator, Admin, DIRECTORY, (!dry_run).then_some(*id), "admin";
-    DropService { id, dry_run, .. }: Operator, Admin, DIRECTORY, (!dry_run).then_some(*id), "admin";
+    CreateService { id, .. }: Operator, Admin, DIRECTORY, Some(*id), "admin";
+    DropService { id, .. }: Operator, Admin, DIRECTORY, Some(*id), "admin";
     ShowSchemas { .. }: Operator, Viewer, DIRECTORY, None, "admin";
-    SetSchemas { id, dry_run, .. }: Operator, Admin, DIRECTORY, (!dry_run).then_some(*id), "admin";
+    SetSchemas { id, .. }: Operator, Admin, DIRECTORY, Some(*id), "admin";
     Join { .. }: Local, Nobody, Target::Any, None, "admin";
     Samples { shard }: Shard, Viewer, Target::Shard(*shard), None, "samples";
     Question(_): Operator, Viewer, DIRECTORY, None, "admin";
@@ -131,65 +135,50 @@ calls! {
     MapFrom { .. }: Local, Viewer, Target::Any, None, "map";
     Certificates { .. }: Local, Viewer, Target::Any, None, "certificates";
     SignCertificate { user, .. }: Local, sign_role(user), Target::Any, None, "admin";
-    TryWrite(write): Read, write_role(write), at(&write.service, &write.entity_key()), None, "dry_run";
-    TryChange(_): Operator, Admin, DIRECTORY, None, "dry_run";
-    TryShard { shard, .. }: Shard, Admin, Target::Shard(*shard), None, "dry_run";
+    TryClose { shard }: Shard, Admin, Target::Shard(*shard), None, "dry_run";
     Metrics { .. }: Local, Viewer, Target::Any, None, "metrics";
     Gateway { .. }: Local, Viewer, Target::Any, None, "status";
-    TracedWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
-    MetricsProtobuf { .. }: Local, Viewer, Target::Any, None, "metrics";
     StatusOf(_): Local, Viewer, Target::Any, None, "status";
     Inspect(_): Local, Viewer, Target::Any, None, "status";
-    ChosenIdWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
-    Reservations { service, key, .. }: Read, Viewer, at(service, key), None, "ledger";
     MessageOutcome { service, key, .. }: Read, Viewer, at(service, key), None, "activities";
-    Scan { from, to, backward, .. }: Read, Viewer, scan_start(from, to, *backward), None, "list";
     ShowIndexes { .. }: Operator, Viewer, DIRECTORY, None, "admin";
     Rebuild(step): Read, Node, Target::Position(step.position()), None, "admin";
     BackupShard { at, step, .. }: Shard, step.role(), Target::Position(at.clone()), None, "admin";
     BackupDirectory(step): Operator, step.role(), DIRECTORY, None, "admin";
     BackupNode { .. }: Local, Viewer, Target::Any, None, "admin";
     Trust(step): Local, step.role(), Target::Any, None, "certificates";
-    Pull(_): Local, Role::Writer, Target::Any, None, "pull";
+    Pull { .. }: Local, Role::Writer, Target::Any, None, "pull";
     Inbox { service, key, query }: Read, inbox_role(query), at(service, key), None, "inbox";
     ListInboxes { from, .. }: Read, Viewer, Target::Position(from.clone()), None, "inbox";
     HandlerStats(_): Local, Viewer, Target::Any, None, "status";
-    PullAssignments { .. }: Local, Role::Writer, Target::Any, None, "pull";
     Routes(_): Local, Viewer, Target::Any, None, "routes";
     SchemaRevision { service, key }: Read, Viewer, at(service, key), None, "schema_revision";
     Salvage(_): Local, Admin, Target::Any, None, "admin";
     Retained { service, key, .. }: Read, Viewer, at(service, key), None, "history";
     SearchHistory(search): Read, Viewer, Target::Position(search.from.clone()), None, "history";
-    Versions { ranges, .. }: Read, Viewer, Target::Position(first_position(ranges)), None, "changes";
     EraseHistory { service, key, id, .. }: Shard, Admin, at(service, key), Some(*id), "admin";
     SkipTime { .. }: Local, Admin, Target::Any, None, "status";
 }
 
+/// A pattern for the requests that have a dry run.
+macro_rules! with_dry_run {
+    ($dry_run:pat) => {
+        Request::Write { dry_run: $dry_run, .. }
+            | Request::TransferLeader { dry_run: $dry_run, .. }
+            | Request::HoldShard { dry_run: $dry_run, .. }
+            | Request::StartOp { dry_run: $dry_run, .. }
+            | Request::ControlOp { dry_run: $dry_run, .. }
+            | Request::ChangeNode { dry_run: $dry_run, .. }
+            | Request::SetSettings { dry_run: $dry_run, .. }
+            | Request::SetService { dry_run: $dry_run, .. }
+            | Request::CreateService { dry_run: $dry_run, .. }
+            | Request::DropService { dry_run: $dry_run, .. }
+            | Request::SetSchemas { dry_run: $dry_run, .. }
+            | Request::Order { dry_run: $dry_run, .. }
+    };
+}
+
 impl Request {
-    /// Whether it is a commit, or the dry run of one.
-    pub fn is_commit(&self) -> bool {
-        match self {
-            Request::Write(write)
-            | Request::TracedWrite(write, _)
-            | Request::ChosenIdWrite(write, _)
-            | Request::TryWrite(write) => matches!(write.change, Change::Commit(_)),
-            _ => false,
-        }
-    }
-
-    /// Whether it concerns inboxes or workers.
-    #[doc(hidden)]
-    pub fn is_for_handlers(&self) -> bool {
-        match self {
-            Request::Write(write)
-            | Request::TracedWrite(write, _)
-            | Request::ChosenIdWrite(write, _)
-            | Request::TryWrite(write) => matches!(write.change, Change::Inbox(_)),
-            Request::Inbox { .. } | Request::ListInboxes { .. } | Request::HandlerStats(_) => true,
-            _ => self.is_pull(),
-        }
-    }
-
     /// The node that must answer it. Any other node forwards it.
     #[doc(hidden)]
     pub fn addressee(&self) -> Option<crate::id::NodeId> {
@@ -203,27 +192,52 @@ impl Request {
     /// Whether a worker asks for tasks.
     #[doc(hidden)]
     pub fn is_pull(&self) -> bool {
-        matches!(self, Request::Pull(_) | Request::PullAssignments { .. })
+        matches!(self, Request::Pull { .. })
     }
 
     /// A write, as part of a trace if there is one.
     pub fn write(write: Write, trace: Option<TraceParent>) -> Self {
-        match trace {
-            Some(parent) => Request::TracedWrite(write, parent),
-            None => Request::Write(write),
+        Request::Write {
+            write,
+            trace,
+            has_chosen_id: false,
+            dry_run: false,
         }
+    }
+
+    /// The dry run of a write.
+    pub fn try_write(write: Write) -> Self {
+        Request::Write {
+            write,
+            trace: None,
+            has_chosen_id: false,
+            dry_run: true,
+        }
+    }
+
+    /// Whether it only predicts its answer. It then changes nothing, whichever role it requires.
+    pub fn is_dry_run(&self) -> bool {
+        matches!(self, with_dry_run!(true) | Request::TryClose { .. })
+    }
+
+    /// The dry run of this request; a request that changes nothing is its own. `None`: it has no dry run, and must not be sent.
+    pub fn to_dry_run(mut self) -> Option<Request> {
+        if let with_dry_run!(dry_run) = &mut self {
+            *dry_run = true;
+        }
+        (!self.may_change()).then_some(self)
     }
 
     /// Declares that the caller chose this write's id, so that no shard reads a client number and an acknowledgement from it. Other
     /// requests, and writes whose ids cannot be mistaken, stay as they are.
-    pub fn with_chosen_id(self) -> Self {
-        match self {
-            Request::Write(write) if looks_numbered(write.id) => Request::ChosenIdWrite(write, None),
-            Request::TracedWrite(write, trace) if looks_numbered(write.id) => {
-                Request::ChosenIdWrite(write, Some(trace))
-            }
-            other => other,
+    pub fn with_chosen_id(mut self) -> Self {
+        if let Request::Write {
+            write, has_chosen_id, ..
+        } = &mut self
+        {
+            *has_chosen_id = looks_numbered(write.id);
         }
+        self
     }
 
     /// Whether a node may ask it by itself, with a node's rights: the steps of operations, and what the conductor looks at
@@ -231,9 +245,13 @@ impl Request {
     pub fn is_made_by_nodes(&self) -> bool {
         let looks = matches!(
             self,
-            Request::List { .. } | Request::Samples { .. } | Request::TransferLeader { .. }
+            Request::List {
+                content: ListContent::Keys | ListContent::Documents,
+                ..
+            } | Request::Samples { .. }
+                | Request::TransferLeader { dry_run: false, .. }
         );
-        let rebuilds = matches!(self, Request::Write(write) if matches!(write.change, Change::Reindex { .. }));
+        let rebuilds = matches!(self, Request::Write { write, dry_run: false, .. } if matches!(write.change, Change::Reindex { .. }));
         // A node ends the journals that would fill its disk.
         let ends_journal = matches!(self, Request::BackupShard { step, .. } if step.ends_journal());
         self.role() == Role::Node || looks || rebuilds || ends_journal
@@ -247,8 +265,8 @@ fn at(service: &str, key: &str) -> Target {
     Target::Position(Position::new(service, key))
 }
 
-fn scan_start(from: &Position, to: &Position, backward: bool) -> Target {
-    Target::Position(if backward {
+fn list_start(from: &Position, to: &Position, content: ListContent) -> Target {
+    Target::Position(if content == (ListContent::Candidates { backward: true }) {
         Position(crate::key::just_below(&to.0))
     } else {
         from.clone()
@@ -279,14 +297,13 @@ impl Request {
         match self {
             Request::Get { .. }
             | Request::List { .. }
-            | Request::Scan { .. }
             | Request::Children { .. }
             | Request::Retained { .. }
             | Request::SearchHistory(_)
             | Request::History { .. } => true,
-            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
-                !matches!(write.change, Change::Reindex { .. } | Change::Activity { .. })
-            }
+            Request::Write {
+                write, dry_run: false, ..
+            } => !matches!(write.change, Change::Reindex { .. } | Change::Activity { .. }),
             _ => false,
         }
     }
@@ -369,6 +386,26 @@ mod tests {
     use super::*;
     use crate::sample::Sampler;
 
+    #[test]
+    fn a_dry_run_changes_nothing_and_has_the_role_and_target_of_its_request() {
+        let mut tried = 0;
+        for sample in (0..8).flat_map(|seed| Sampler::new(seed).variants::<Request>()) {
+            let request = sample.value;
+            let Some(dry) = request.clone().to_dry_run() else {
+                continue;
+            };
+            assert!(!dry.may_change() && dry.id().is_none(), "{}", sample.variant);
+            assert_eq!(
+                (dry.role(), dry.target()),
+                (request.role(), request.target()),
+                "{}",
+                sample.variant
+            );
+            tried += usize::from(dry != request);
+        }
+        assert!(tried >= 24, "{tried} changes were tried");
+    }
+
     /// An attempt without an id counts as one that changes nothing. So a request that is sent with one says so in its row, unless it
     /// only asks about another request or tries out what would happen.
     #[test]
@@ -383,6 +420,12 @@ mod tests {
                 let is_dry_run = text.contains("\n    dry_run: true");
                 let only_asks = is_dry_run || matches!(request, Request::ShowRequest { .. });
                 let is_write = request.call().kind == Kind::Write;
+                assert_eq!(
+                    request.is_dry_run(),
+                    is_dry_run || matches!(request, Request::TryClose { .. }),
+                    "{}",
+                    sample.variant
+                );
                 let wanted = is_write || has_id && !only_asks;
                 assert_eq!(request.id().is_some(), wanted, "{}", sample.variant);
                 with_id += usize::from(has_id);

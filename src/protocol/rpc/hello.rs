@@ -1,17 +1,37 @@
 //! The first frame each way on a connection: no request is read before both sides agree.
 use serde::{Deserialize, Serialize};
 
-use crate::error::WireError;
+use crate::error::{Code, WireError};
 use crate::id::{ClusterId, NodeId};
 
 /// ALPN of every isx connection.
 pub const ALPN: &[u8] = b"isx/1";
-/// Oldest protocol version that this build offers when it dials. A node also serves clients of version 1.
+/// The protocol version of the [previous release](crate::previous).
 pub const PROTOCOL_OLDEST: u32 = 3;
 /// Newest protocol version this build speaks.
-pub const PROTOCOL_NEWEST: u32 = 3;
+pub const PROTOCOL_NEWEST: u32 = 4;
 /// The highest [feature level](crate::level) that this build supports.
 pub const FEATURE_LEVEL: u32 = crate::level::NEWEST;
+
+/// The protocol version of a connection whose other end has these versions, this highest feature level and this program.
+///
+/// # Errors
+/// If one end is more than a release older than the other. The error names the upgrade step.
+pub fn negotiate((oldest, newest): (u32, u32), level: u32, software: &str) -> Result<u32, WireError> {
+    let own = env!("CARGO_PKG_VERSION");
+    let text = if newest < PROTOCOL_OLDEST || level < crate::level::SERVED {
+        format!(
+            "{software} is too old for isx {own}, which talks to release 0.3.0 and newer: install a newer isxctl, and rebuild Rust \
+             programs with a newer isx-client. To upgrade an older cluster, stop all its nodes and start them with isxd {own}, \
+             or upgrade to 0.3.0 first"
+        )
+    } else if oldest > PROTOCOL_NEWEST {
+        format!("{software} is too new for isx {own}: upgrade one release at a time")
+    } else {
+        return Ok(newest.min(PROTOCOL_NEWEST));
+    };
+    Err(WireError::new(Code::ProtocolVersion, text))
+}
 
 /// What the dialling side says first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -140,7 +140,7 @@ pub struct ResultsReceipt {
     pub error: Option<String>,
 }
 
-/// Asks any node for work. The answer is [`InboxResponse::Tasks`], which may be empty before the wait is over.
+/// Asks any node for work. The answer is [`InboxResponse::Assignments`], which may be empty before the wait is over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pull {
     pub handlers: Vec<HandlerName>,
@@ -416,7 +416,6 @@ impl HandlerStats {
 pub enum InboxResponse {
     Call(CallState),
     Receipt(ResultsReceipt),
-    Tasks(Vec<Task>),
     Flag(bool),
     View(InboxView),
     /// `next` is where the listing continues, in this shard or the next one.
@@ -438,17 +437,6 @@ pub enum InboxResponse {
     Journal(Option<JournalPage>),
 }
 
-impl InboxResponse {
-    /// The tasks in an answer to a pull. A node of an earlier release answers with plain tasks.
-    pub fn into_assignments(self) -> Option<Vec<Assignment>> {
-        match self {
-            Self::Assignments(assignments) => Some(assignments),
-            Self::Tasks(tasks) => Some(tasks.into_iter().map(Assignment::from).collect()),
-            _ => None,
-        }
-    }
-}
-
 impl From<InboxResponse> for crate::request::Response {
     fn from(response: InboxResponse) -> Self {
         Self::Inbox(Box::new(response))
@@ -466,15 +454,14 @@ impl Request {
     pub fn wait_ms(&self) -> u32 {
         match self {
             Request::Changes { wait_ms, .. }
-            | Request::Versions { wait_ms, .. }
             | Request::Inbox {
                 query: InboxQuery::Reply { wait_ms, .. },
                 ..
             } => *wait_ms,
-            Request::Pull(pull) | Request::PullAssignments { pull, .. } => pull.wait_ms,
-            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
-                write.change.wait_ms()
-            }
+            Request::Pull { pull, .. } => pull.wait_ms,
+            Request::Write {
+                write, dry_run: false, ..
+            } => write.change.wait_ms(),
             _ => 0,
         }
     }

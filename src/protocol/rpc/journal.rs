@@ -13,9 +13,6 @@ use crate::key::{KeyRange, Position};
 pub const KEY_SPACE: u8 = 4;
 /// The most shards that one [`Read`] names.
 pub const READ_SHARDS_MAX: usize = 1_024;
-/// The counter in a node's status that gives the latest restorable time, in ms since 1970 by the directory's clock.
-pub const RESTORABLE_COUNTER: &str = "backup.restorable_ms";
-
 /// A logical time. No effect has a lower stamp than its cause.
 ///
 /// The round comes before the wall clock, so that a wrong clock matters only until the collector's next round.

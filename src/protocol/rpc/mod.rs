@@ -1,4 +1,5 @@
 //! Connections, requests, responses and peer messages.
+pub mod ask;
 pub mod backup;
 pub mod calls;
 pub mod client_record;
@@ -13,7 +14,4 @@ pub mod request;
 pub mod standby;
 pub mod stranger;
 pub mod target;
-pub mod trial;
-#[doc(hidden)]
-pub mod v1;
 pub mod workflow;

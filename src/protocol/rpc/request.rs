@@ -13,19 +13,14 @@ use crate::parcel::Receipt;
 use crate::schema::bundle::{NewSchema, SchemaRecord};
 use crate::shard::ShardDescriptor;
 use crate::shard_map::{MapView, NodeInfo, ShardSizes};
-use crate::tentative::{LedgerPage, Operation};
+use crate::tentative::LedgerPage;
 use crate::token::TokenHash;
 use crate::trace::TraceParent;
-use crate::trial::{ShardTrial, Trial};
 
 pub use crate::codec::DOCUMENT_BYTES_MAX;
 pub use crate::shard_map::RouteHint;
-pub use crate::status::{NodeStatus, PeerStatus, ReplicaStatus};
+pub use crate::status::{BackupTimes, NodeStatus, PeerStatus, ReplicaStatus};
 pub use crate::write::{Change, Condition, STALE_ENTRIES_MAX, Write};
-
-#[doc(hidden)]
-#[deprecated(note = "use `units::FREEZE`")]
-pub const HOLD_MS_MAX: u64 = crate::units::FREEZE.most_ms;
 
 /// Most items in one answer to a listing.
 pub const LIST_ITEMS_MAX: u32 = 10_000;
@@ -74,7 +69,19 @@ pub enum Request {
         key: String,
     },
     /// Change one entity.
-    Write(Write),
+    Write {
+        /// The change.
+        write: Write,
+        /// The trace that it is part of, which follows the messages that it causes.
+        #[serde(default)]
+        trace: Option<TraceParent>,
+        /// Its id looks numbered, but its caller chose it. See [`Request::with_chosen_id`].
+        #[serde(default)]
+        has_chosen_id: bool,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
+    },
     /// Entities of one shard in key order, beginning at `from`; linearizable per shard.
     List {
         /// First position wanted.
@@ -83,8 +90,8 @@ pub enum Request {
         to: Position,
         /// At most this many.
         limit: u32,
-        /// Whether documents are wanted, or keys and versions only.
-        documents: bool,
+        /// What to return of each.
+        content: ListContent,
     },
     /// Children that an entity knows of, in key order; at most [`CHILDREN_PER_ANSWER`].
     Children {
@@ -141,12 +148,14 @@ pub enum Request {
         /// The write.
         id: RequestId,
     },
-    /// What a requester knows of its tentative operations.
-    Operations {
+    /// A requester's reservations, with their kept outcomes.
+    Reservations {
         /// Service.
         service: String,
         /// Entity key.
         key: String,
+        /// Only these; empty for all.
+        numbers: Vec<u64>,
     },
     /// What is reserved of the holders in one shard, in their order, beginning at `from`; of one holder also what was taken.
     Ledger {
@@ -190,6 +199,9 @@ pub enum Request {
         shard: ShardId,
         /// Who should lead.
         to: NodeId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// Freeze a shard for an operator: no writes for a while, reads go on. It ends by itself.
     HoldShard {
@@ -199,6 +211,9 @@ pub enum Request {
         for_ms: u64,
         /// Makes a repeat harmless.
         id: RequestId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// Compare the shard's copies with each other, row by row. Answered when all rows were read, with
     /// `Response::Verified`.
@@ -278,6 +293,9 @@ pub enum Request {
         undoes: Option<OpId>,
         /// Makes a repeat harmless.
         id: RequestId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// Operations: those under way, or all that are remembered.
     ListOps {
@@ -292,6 +310,9 @@ pub enum Request {
         action: OpAction,
         /// Makes a repeat harmless.
         id: RequestId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// What the operator wants of a node.
     ChangeNode {
@@ -301,6 +322,9 @@ pub enum Request {
         change: NodeChange,
         /// Makes a repeat harmless.
         id: RequestId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// Whether these nodes may be stopped at once without refusing writes. Answered with `Response::Asked` or the
     /// blockers.
@@ -316,6 +340,9 @@ pub enum Request {
         settings: Settings,
         /// Makes a repeat harmless.
         id: RequestId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// How a service's shards are cut and copied.
     SetService {
@@ -327,6 +354,9 @@ pub enum Request {
         sizes: ShardSizes,
         /// Makes a repeat harmless.
         id: RequestId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// A new service, with shards of its own.
     CreateService {
@@ -397,6 +427,9 @@ pub enum Request {
         order: Order,
         /// Makes a repeat harmless.
         id: RequestId,
+        /// Check and answer, change nothing.
+        #[serde(default)]
+        dry_run: bool,
     },
     /// Give a host that joins an id (asked by the node that will sign its certificate).
     RegisterNode {
@@ -414,8 +447,8 @@ pub enum Request {
         ranges: Vec<Since>,
         /// At most this many.
         limit: u32,
-        /// Whether documents are wanted.
-        documents: bool,
+        /// What to return of each change.
+        content: ChangeContent,
         /// How long to wait for the first change. Unit: ms.
         wait_ms: u32,
     },
@@ -450,40 +483,23 @@ pub enum Request {
         /// How long it is to live at most; 0: as long as the signer's configuration says. Unit: s.
         ttl_s: u64,
     },
-    /// What `Write` would do and answer; the entity stays as it is.
-    TryWrite(Write),
-    /// What a change of the directory would do and answer; the directory stays as it is.
-    TryChange(Trial),
-    /// What a change of a shard as a whole would be answered; the shard stays as it is.
-    TryShard {
-        /// Which.
+    /// Whether the shard would close for a drop. Changes nothing.
+    TryClose {
+        /// The shard.
         shard: ShardId,
-        /// What.
-        trial: ShardTrial,
     },
-    /// What a node measures, as text that Prometheus reads. Answered by any node without a quorum.
-    Metrics,
+    /// What a node measures, for Prometheus. Answered by any node without a quorum.
+    Metrics {
+        /// In the protobuf format instead of text.
+        #[serde(default)]
+        protobuf: bool,
+    },
     /// Where a node's HTTP gateway is, and a login to its console. Answered by any node without a quorum.
     Gateway,
-    /// A `Write` that is part of a trace. The trace follows the messages that it causes.
-    TracedWrite(Write, TraceParent),
-    /// `Metrics` in the protobuf format of Prometheus.
-    MetricsProtobuf,
     /// `Status` of any node, by way of the one that is asked.
     StatusOf(NodeId),
     /// What a node knows of its traffic, its host or its configuration. Answered by any node without a quorum.
     Inspect(crate::inspection::Topic),
-    /// A write whose id looks numbered, but was chosen by its caller. See [`Request::with_chosen_id`].
-    ChosenIdWrite(Write, Option<TraceParent>),
-    /// A requester's reservations, with their kept outcomes.
-    Reservations {
-        /// Service.
-        service: String,
-        /// Entity key.
-        key: String,
-        /// Only these; empty for all.
-        numbers: Vec<u64>,
-    },
     /// The outcome of a message that has arrived and is not among its sender's latest refusals.
     MessageOutcome {
         /// The sender's service.
@@ -496,18 +512,6 @@ pub enum Request {
         number: u64,
         /// The sender's version that sent it, or a lower one.
         version: u64,
-    },
-    /// Like `List` without documents, for a query. In an index it also returns entries that were just deleted, with a size of 0,
-    /// and the documents of entries that include fields.
-    Scan {
-        /// First position of the range.
-        from: Position,
-        /// First position after the range.
-        to: Position,
-        /// Most items.
-        limit: u32,
-        /// Read from the end. The answer's `next` is then the new `to`.
-        backward: bool,
     },
     /// A service's schema and the state of its indexes.
     ShowIndexes {
@@ -536,9 +540,12 @@ pub enum Request {
     },
     /// A step of a CA rotation at the node that is asked.
     Trust(crate::trust::TrustStep),
-    /// A worker asks for tasks.
+    /// A worker asks for tasks. `isolates`: it can run a task alone.
     #[doc(hidden)]
-    Pull(Box<crate::inbox::Pull>),
+    Pull {
+        pull: Box<crate::inbox::Pull>,
+        isolates: bool,
+    },
     /// Reads an entity's inbox, or renews a lease.
     #[doc(hidden)]
     Inbox {
@@ -557,12 +564,6 @@ pub enum Request {
     /// The figures of the handlers on this node. Any node forwards it.
     #[doc(hidden)]
     HandlerStats(NodeId),
-    /// Like `Pull`, answered with assignments. `isolates`: the worker can run a task alone.
-    #[doc(hidden)]
-    PullAssignments {
-        pull: Box<crate::inbox::Pull>,
-        isolates: bool,
-    },
     /// The shards and leaders of these positions. Answered by any node without a quorum.
     #[doc(hidden)]
     Routes(Vec<Position>),
@@ -582,13 +583,6 @@ pub enum Request {
     /// A page of a search through the history of one shard.
     #[doc(hidden)]
     SearchHistory(Box<crate::history::wire::HistorySearch>),
-    /// Like `Changes`, with the old and the new document of each. An answer without changes may be a `Response::Changed`.
-    #[doc(hidden)]
-    Versions {
-        ranges: Vec<Since>,
-        limit: u32,
-        wait_ms: u32,
-    },
     /// Removes a bounded part of an entity's history, oldest first. `resume` is empty, or from the previous answer.
     #[doc(hidden)]
     EraseHistory {
@@ -600,6 +594,46 @@ pub enum Request {
     /// Moves the clocks of a development cluster's only node to its next timer, if the node has nothing else to do.
     #[doc(hidden)]
     SkipTime { limit_ms: u64 },
+}
+
+/// What a listing returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListContent {
+    /// Keys and versions.
+    Keys,
+    /// Their documents too.
+    Documents,
+    /// The keys that a query considers. In an index it also returns entries that were just deleted, with a size of 0, and the documents
+    /// of entries that include fields.
+    Candidates {
+        /// Read from the end. The answer's `next` is then the new `to`.
+        backward: bool,
+    },
+}
+
+impl ListContent {
+    /// Keys, with or without their documents.
+    pub fn with_documents(documents: bool) -> Self {
+        if documents { Self::Documents } else { Self::Keys }
+    }
+}
+
+/// What a watch returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangeContent {
+    /// Keys and versions.
+    Keys,
+    /// The current documents too.
+    Documents,
+    /// Every retained version, with its old and its new document.
+    Versions,
+}
+
+impl ChangeContent {
+    /// Keys, with or without their documents.
+    pub fn with_documents(documents: bool) -> Self {
+        if documents { Self::Documents } else { Self::Keys }
+    }
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -648,8 +682,6 @@ pub enum Response {
     /// To `ShowRequest`: what the write did, or `None` where it is not remembered and cannot be told apart
     /// from one that never arrived.
     Request(Option<Written>),
-    /// To `Operations`.
-    Operations(Vec<Operation>),
     /// To `Ledger`.
     Ledger(Box<LedgerPage>),
     /// To `Map`.
@@ -721,7 +753,7 @@ pub enum Response {
         ca_pem: String,
     },
     /// To `Metrics`.
-    Metrics(String),
+    Metrics(Bytes),
     /// To `Gateway`.
     Gateway {
         /// Base addresses, the one with TLS first; empty where the gateway is off.
@@ -731,8 +763,6 @@ pub enum Response {
         /// When that ends. Unit: ms since 1970.
         login_ends_ms: u64,
     },
-    /// To `MetricsProtobuf`.
-    MetricsProtobuf(Bytes),
     /// To `Inspect`.
     Inspected(Box<crate::inspection::Inspected>),
     /// To a commit that asks for the new document.
@@ -784,6 +814,18 @@ pub struct Joined {
     pub ca_pem: String,
     /// Members to talk to.
     pub seeds: Vec<NodeInfo>,
+    /// The gateway of the member that answers, which the host's own follows by default.
+    #[serde(default)]
+    pub gateway: Option<MemberGateway>,
+}
+
+/// Where a member's HTTP gateway listens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberGateway {
+    /// Its `http.listen`.
+    pub listen: std::net::SocketAddr,
+    /// The port of its `node.listen`.
+    pub node_port: u16,
 }
 
 /// An entity as read.

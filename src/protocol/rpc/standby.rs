@@ -11,9 +11,6 @@ use crate::reclaim::Floors;
 use crate::schema::bundle::SchemaRecord;
 use crate::shard_clock::ShardClock;
 
-/// The counter in a node's status that gives the time of a standby's data, in ms since 1970.
-pub const STANDBY_COUNTER: &str = "standby.time_ms";
-
 /// A part of what a cut changes in one shard of a standby. The parts of a cut can arrive in any order, and more than once.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutPart {

@@ -17,7 +17,7 @@ pub const STRANGER_FRAME_BYTES_MAX: usize = 64 << 10;
 /// Frames that such a caller may send on one connection; a host that joins sends one. Unit: frames.
 pub const STRANGER_FRAMES_MAX: u32 = 16;
 
-/// How a `Join` begins, behind tag and time limit.
+/// How a `Join` begins, behind tag and time limit. It has the same bytes in the previous release.
 static JOIN: LazyLock<u32> = LazyLock::new(|| {
     let join = Request::Join {
         token: String::new(),

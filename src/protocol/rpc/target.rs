@@ -24,13 +24,16 @@ mod tests {
     fn a_post_goes_to_the_key_that_its_id_makes() {
         let id = RequestId(7);
         let write = |key: &str| {
-            Request::Write(Write {
-                service: "campaign".into(),
-                key: key.into(),
-                id,
-                condition: Condition::Always,
-                change: Change::Delete,
-            })
+            Request::write(
+                Write {
+                    service: "campaign".into(),
+                    key: key.into(),
+                    id,
+                    condition: Condition::Always,
+                    change: Change::Delete,
+                },
+                None,
+            )
         };
         let at = |key: &str| Target::Position(Position::new("campaign", key));
         assert_eq!(write("").target(), at(&id.entity_key()));

@@ -43,14 +43,15 @@ impl Tally {
 }
 
 async fn operations(client: &Client, key: &str) -> Vec<Operation> {
-    let request = Request::Operations {
+    let request = Request::Reservations {
         service: "profile".to_owned(),
         key: key.to_owned(),
+        numbers: Vec::new(),
     };
     let began = Instant::now();
     loop {
         match client.request(request.clone()).await {
-            Ok(Response::Operations(all)) => return all,
+            Ok(Response::Reservations(all)) => return all.items.into_iter().map(|known| known.operation).collect(),
             other => assert!(began.elapsed() < PATIENCE, "{key}: {other:?}"),
         }
         sleep(LOOK).await;

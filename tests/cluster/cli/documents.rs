@@ -1,6 +1,6 @@
 //! Runs the scripts for JSON, and checks the documents against `docs/reference/schemas`.
-use isx::ctl::Cli;
-use isx::ctl::reference::{command_name, command_names};
+use isx_ctl::Cli;
+use isx_ctl::reference::{command_name, command_names};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -127,7 +127,7 @@ fn isxctl(arguments: &[String]) -> Result<(), String> {
         return Ok(());
     }
     let line = std::iter::once("isxctl").chain(arguments.iter().map(String::as_str));
-    let Err(error) = isx::ctl::Cli::command().try_get_matches_from(line) else {
+    let Err(error) = isx_ctl::Cli::command().try_get_matches_from(line) else {
         return Ok(());
     };
     let is_variable =

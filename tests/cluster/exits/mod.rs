@@ -33,7 +33,7 @@ fn commands() -> Vec<String> {
         }
     }
     let mut found = Vec::new();
-    collect(&isx::ctl::Cli::command(), "", &mut found);
+    collect(&isx_ctl::Cli::command(), "", &mut found);
     found
 }
 
@@ -71,7 +71,7 @@ fn what_is_changed_by_name_must_exist() {
     let mut judged = 0;
     for row in table::rows() {
         let verb = row.command.rsplit(' ').next().unwrap_or_default();
-        let mut grammar = isx::ctl::Cli::command();
+        let mut grammar = isx_ctl::Cli::command();
         for word in row.command.split(' ') {
             grammar = grammar.find_subcommand(word).expect("a command").clone();
         }
@@ -147,7 +147,7 @@ fn judge_unheard(place: &Place, rows: &[Row]) -> Vec<String> {
             continue;
         };
         let words: Vec<String> = format!("isxctl {line}").split(' ').map(str::to_owned).collect();
-        let changes = isx::ctl::reference::command_name(&words).is_some_and(|(_, is_read)| !is_read);
+        let changes = isx_ctl::reference::command_name(&words).is_some_and(|(_, is_read)| !is_read);
         // The usual line has already started the node or changed the key, so these really change nothing.
         let is_idle = ["dev start", "backup rekey"].contains(&&*row.command);
         if !changes || is_idle || line.contains("--dry-run") {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use isx::client::context::Context;
 use isx::protocol::id::NodeId;
 use isx::protocol::message::Role;
-use isx::security::ca::{Authority, Identity, write_key};
+use isx_security::ca::{Authority, Identity, write_key};
 
 use super::silent;
 use super::table::{Situation, file};

@@ -7,7 +7,7 @@ use isx::protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, NodeHello, PROTOCOL
 use isx::protocol::id::{ClusterId, NodeId};
 use isx::protocol::request::{Request, RequestFrame, Response, ResponseFrame};
 use isx::protocol::shard_map::MapView;
-use isx::security::tls::server_config;
+use isx_security::tls::server_config;
 
 use crate::support::wire::Frames;
 

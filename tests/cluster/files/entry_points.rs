@@ -202,7 +202,7 @@ fn oversize_files_are_refused_within_512_mb() {
         ]
         .map(str::to_owned),
     );
-    file_arguments(&isx::ctl::Cli::command(), "isxctl", &mut lines);
+    file_arguments(&isx_ctl::Cli::command(), "isxctl", &mut lines);
     assert!(lines.len() > 25, "{lines:#?}");
     home.sh(
         r#"ISX_CONFIG=halted.toml isxctl dev up --nodes 1 --dir halted/dev; isxctl dev down --dir halted/dev

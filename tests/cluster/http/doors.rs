@@ -6,7 +6,7 @@ use isx::protocol::activity::Body;
 use isx::protocol::id::RequestId;
 use isx::protocol::key::Position;
 use isx::protocol::message::Role;
-use isx::protocol::request::{Change, Condition, Request, Write};
+use isx::protocol::request::{Change, Condition, ListContent, Request, Write};
 use isx::protocol::tentative::Tentative;
 
 use super::site::Site;
@@ -20,13 +20,13 @@ type Case = (&'static str, &'static str, &'static str, Request);
 #[rustfmt::skip]
 fn cases(key: &str) -> Vec<Case> {
     let (service, own) = (|| "profile".to_owned(), || key.to_owned());
-    let write = |key, change| Request::Write(Write { service: service(), key, id: RequestId::random(), condition: Condition::Always, change });
+    let write = |key, change| Request::write(Write { service: service(), key, id: RequestId::random(), condition: Condition::Always, change }, None);
     let put = |body| ("PUT /v1/profile/KEY", body, "profile put KEY --data BODY", write(own(), Change::Put(Bytes::from(body))));
     let patch = |body| ("PATCH /v1/profile/KEY", body, "profile patch KEY --merge - <<< BODY", write(own(), Change::Patch(Bytes::from(body))));
     let holder = Position::new("campaign", "c-1");
     let send = Change::Send { to: vec![holder.clone()], body: Box::new(Body::Call { action: "pause".into(), params: "{}".into() }) };
     let reserve = Change::Tentative(Tentative::Reserve { holder, resource: "budget".into(), amount: 1, ttl_ms: 600_000 });
-    let list = Request::List { from: Position::new("profile", ""), to: Position::end_of("profile"), limit: 9, documents: true };
+    let list = Request::List { from: Position::new("profile", ""), to: Position::end_of("profile"), limit: 9, content: ListContent::Documents };
     vec![
         put(r#"{"reach":1}"#),
         ("DELETE /v1/profile/KEY", "", "profile delete KEY --yes", write(own(), Change::Delete)),
@@ -43,9 +43,9 @@ fn cases(key: &str) -> Vec<Case> {
         ("GET /v1/profile/KEY", "", "profile get KEY", Request::Get { service: service(), key: own() }),
         ("GET /v1/nothing/KEY", "", "entity nothing get KEY", Request::Get { service: "nothing".into(), key: own() }),
         ("GET /v1/profile/KEY/history", "", "profile history KEY", Request::History { service: service(), key: own() }),
-        ("GET /v1/profile/KEY/reservations", "", "activity operations profile/KEY", Request::Operations { service: service(), key: own() }),
+        ("GET /v1/profile/KEY/reservations", "", "activity operations profile/KEY", Request::Reservations { service: service(), key: own(), numbers: Vec::new() }),
         ("GET /v1/profile", "", "profile list", list),
-        ("GET /metrics", "", "metrics", Request::Metrics),
+        ("GET /metrics", "", "metrics", Request::Metrics { protobuf: false }),
     ]
 }
 

@@ -7,7 +7,7 @@ use isx::protocol::id::RequestId;
 use isx::protocol::message::Role;
 use isx::protocol::request::{Request, Response};
 use isx::protocol::schema::bundle::NewSchema;
-use isx::security::ca::{Authority, read_key, write_certificate, write_key};
+use isx_security::ca::{Authority, read_key, write_certificate, write_key};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

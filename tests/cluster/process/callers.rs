@@ -1,14 +1,14 @@
 //! Callers with bad certificates, frames or requests.
 use isx::client::context::Context;
 use isx::client::{Client, ClientError, ConnectError, ConnectOptions};
-use isx::ctl::dev::{NewNode, init};
 use isx::protocol::endpoint::Endpoint;
 use isx::protocol::error::Code;
 use isx::protocol::id::{NodeId, RequestId, ShardId};
 use isx::protocol::key::Position;
 use isx::protocol::message::Role;
 use isx::protocol::request::{Change, Condition, Request, Response, Write};
-use isx::security::{ca, lives, tls};
+use isx_ctl::dev::{NewNode, init};
+use isx_security::{ca, lives, tls};
 use std::net::UdpSocket;
 use std::time::Duration;
 use tokio::time::sleep;

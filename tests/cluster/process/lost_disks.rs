@@ -1,6 +1,6 @@
 //! Nodes whose disks were wiped or rolled back.
 use isx::protocol::id::NodeId;
-use isx::security::first_start::{HOLDS_FOR, MARK, write_mark, write_mark_of};
+use isx_durable::first_start::{HOLDS_FOR, MARK, write_mark, write_mark_of};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 

@@ -99,6 +99,7 @@ fn a_cluster_grows_moves_merges_and_shrinks_under_load() {
             node: NodeId(2),
             change: NodeChange::Undrain,
             id: RequestId::random(),
+            dry_run: false,
         };
         client.request(undrain).await.expect("undrained");
 

@@ -47,7 +47,11 @@ fn a_copy_goes_on_after_its_receiver_and_its_sender_were_killed() {
         };
         let id = RequestId::random();
         client
-            .request(Request::SetSettings { settings, id })
+            .request(Request::SetSettings {
+                settings,
+                id,
+                dry_run: false,
+            })
             .await
             .expect("set");
         let four = cluster.join(&client, "n4").await;
@@ -89,6 +93,7 @@ fn a_copy_goes_on_after_its_receiver_and_its_sender_were_killed() {
             at: None,
             undoes: None,
             id: RequestId::random(),
+            dry_run: false,
         };
         client.request(request).await.expect("started");
 
@@ -131,6 +136,7 @@ fn a_copy_goes_on_after_its_receiver_and_its_sender_were_killed() {
         let lead = Request::TransferLeader {
             shard: shard.id,
             to: four,
+            dry_run: false,
         };
         client.request(lead).await.expect("handed over");
         let wait = Wait::start();

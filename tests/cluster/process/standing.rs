@@ -7,7 +7,7 @@ use isx::protocol::key::Position;
 use isx::protocol::message::{Message, PeerFrame, Principal, Role};
 use isx::protocol::request::{Request, Response};
 use isx::protocol::shard_map::{ShardDescriptor, ShardMap};
-use isx::security::tls;
+use isx_security::tls;
 use std::time::Instant;
 
 use super::snapshot::map_of;

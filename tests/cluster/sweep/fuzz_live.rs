@@ -13,8 +13,8 @@ use isx::protocol::message::Role;
 use isx::protocol::op::{Goal, OpAction};
 use isx::protocol::request::{Request, RequestFrame, Response};
 use isx::protocol::sample::Sampler;
-use isx::security::ca::Authority;
-use isx::security::tls;
+use isx_security::ca::Authority;
+use isx_security::tls;
 
 use crate::support::wire::{endpoint, hello};
 use crate::support::{Cluster, Wait, test, variable};
@@ -24,7 +24,7 @@ fn settings(cluster: &Cluster, role: Role) -> quinn::ClientConfig {
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("a file");
     let ca = read(&cluster.context.ca);
     if role == Role::Nobody {
-        let pin = isx::security::ca::Pin::of_pem(&ca).expect("a certificate");
+        let pin = isx_security::ca::Pin::of_pem(&ca).expect("a certificate");
         return tls::joining_config(pin).expect("settings");
     }
     let key = read(&cluster.home.path("c/ca.key"));
@@ -152,6 +152,7 @@ async fn tidy(client: &Client) {
             shard: shard.id,
             for_ms: 0,
             id: RequestId::random(),
+            dry_run: false,
         };
         let _ = client.request(hold).await;
     }
@@ -161,6 +162,7 @@ async fn tidy(client: &Client) {
                 op: view.op.id,
                 action: OpAction::Cancel,
                 id: RequestId::random(),
+                dry_run: false,
             };
             let _ = client.request(cancel).await;
         }
@@ -168,6 +170,7 @@ async fn tidy(client: &Client) {
     let settings = Request::SetSettings {
         settings: Default::default(),
         id: RequestId::random(),
+        dry_run: false,
     };
     client.request(settings).await.expect("the directory takes orders");
 }

@@ -161,7 +161,7 @@ impl Hedger {
         for _ in 0..self.rng.u32(1..7) {
             let mut under_way = JoinSet::new();
             for _ in 0..self.rng.u32(1..4) {
-                let (client, request) = (self.client(), Request::Write(asked.write()));
+                let (client, request) = (self.client(), Request::write(asked.write(), None));
                 let node = self.nodes[self.rng.usize(..self.nodes.len())];
                 let patience = Duration::from_millis([2, 15, 120, 1_500][self.rng.usize(..4)]);
                 self.counts.attempts += 1;
@@ -339,7 +339,12 @@ async fn trouble(
                 for shard in map.shards.iter().filter(|shard| shard.id.0 != 0) {
                     let (for_ms, id) = (length.as_millis() as u64, RequestId::random());
                     let shard = shard.id;
-                    let hold = client.request(Request::HoldShard { shard, for_ms, id });
+                    let hold = client.request(Request::HoldShard {
+                        shard,
+                        for_ms,
+                        id,
+                        dry_run: false,
+                    });
                     let _ = timeout(Duration::from_millis(500), hold).await;
                 }
                 sleep(length).await;
@@ -349,7 +354,11 @@ async fn trouble(
                 let map = client.cached_map();
                 for shard in map.shards.iter().filter(|shard| shard.id.0 != 0) {
                     let to = shard.replicas[rng.usize(..shard.replicas.len())].node;
-                    let request = Request::TransferLeader { shard: shard.id, to };
+                    let request = Request::TransferLeader {
+                        shard: shard.id,
+                        to,
+                        dry_run: false,
+                    };
                     let _ = timeout(Duration::from_millis(200), client.request(request)).await;
                 }
                 "move of leaders"

@@ -6,13 +6,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::host::Host;
-use isx_core::backup::Cluster;
 use isx_core::effect::Effect;
 use isx_core::input::{Input, SessionId};
-use isx_core::limits;
-use isx_core::memory::Memory;
 use isx_core::node::{Hibernation, NodeConfig};
-use isx_core::time::{Clock, Span, Time};
 use isx_protocol::codec;
 use isx_protocol::error::{Class, WireError};
 use isx_protocol::id::{ClusterId, NodeId, ShardId};
@@ -20,6 +16,10 @@ use isx_protocol::key::KeyRange;
 use isx_protocol::message::{Message, Principal, RaftMessage, Role};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Membership, NodeInfo};
+use isx_state::backup::Cluster;
+use isx_state::limits;
+use isx_state::memory::Memory;
+use isx_state::time::{Clock, Span, Time};
 use isx_store::{CHUNK_BYTES, Outgoing};
 
 /// A message, and a write to a disk, take this long.
@@ -310,6 +310,5 @@ fn config(info: &NodeInfo, founders: &[NodeInfo]) -> NodeConfig {
         verify_every: limits::VERIFY_EVERY,
         scrub_every: limits::SCRUB_EVERY,
         skips: Default::default(),
-        planted: Default::default(),
     }
 }

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use isx_core::effect::{Effect, Effects};
 use isx_core::input::Input;
 use isx_core::node::{Node, NodeConfig};
-use isx_core::time::Clock;
 use isx_protocol::hello::NodeHello;
 use isx_protocol::id::NodeId;
+use isx_state::time::Clock;
 use isx_store::{Merged, Opened, SimDisk, StoreIdentityCheck};
 
 pub struct Host {

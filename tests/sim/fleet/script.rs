@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::driver::Fleet;
-use isx_core::limits::REPORT_EVERY;
-use isx_core::time::Time;
 use isx_protocol::backup::{BackupResponse, ShardState, ShardStep};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{Load, Message, Report, ShardLoad};
 use isx_protocol::request::{ReplicaChange, Request, Response};
 use isx_protocol::shard_map::{MapView, ReplicaDescriptor, ReplicaRole, ShardDescriptor};
+use isx_state::limits::REPORT_EVERY;
+use isx_state::time::Time;
 
 /// As in the reports of a real cluster of this size.
 const LED_PER_REPORT: usize = 32;
@@ -159,7 +159,7 @@ impl Script {
                 let [left, right] = [shard, child].map(|id| Box::new(self.shards[&id].0.clone()));
                 Response::Split { left, right }
             }
-            Request::TransferLeader { shard, to } => {
+            Request::TransferLeader { shard, to, .. } => {
                 if self.nodes.contains_key(&to) && self.nodes.entry(node).or_default().led.remove(&shard) {
                     self.shards.get_mut(&shard).unwrap().1 += 1;
                     let successor = self.nodes.entry(to).or_default();

@@ -6,8 +6,6 @@ use bytes::Bytes;
 
 use super::Costs;
 use super::driver::Fleet;
-use isx_core::backup::cut;
-use isx_core::time::{Span, Time};
 use isx_protocol::codec;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId};
 use isx_protocol::key::Position;
@@ -15,6 +13,8 @@ use isx_protocol::op::{Goal, Settings};
 use isx_protocol::operator::{Question, Told};
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor, ShardMap};
+use isx_state::backup::cut;
+use isx_state::time::{Span, Time};
 
 /// The most that a service can begin with.
 const SHARDS_PER_SERVICE: u64 = 256;
@@ -66,7 +66,11 @@ impl Run {
             ..Settings::default()
         };
         let id = self.id();
-        self.ask(vec![Request::SetSettings { settings, id }]);
+        self.ask(vec![Request::SetSettings {
+            settings,
+            id,
+            dry_run: false,
+        }]);
     }
 
     fn id(&mut self) -> RequestId {
@@ -237,13 +241,16 @@ impl Run {
             let document = Bytes::from(format!(r#"{{"id":"{}"}}"#, id.0));
             self.written.insert((service.clone(), key.clone()), document.clone());
             let (condition, change) = (Condition::Always, Change::Put(document));
-            writes.push(Request::Write(Write {
-                service,
-                key,
-                id,
-                condition,
-                change,
-            }));
+            writes.push(Request::write(
+                Write {
+                    service,
+                    key,
+                    id,
+                    condition,
+                    change,
+                },
+                None,
+            ));
         }
         self.ask(writes);
         self.read();
@@ -280,6 +287,7 @@ impl Run {
             at: None,
             undoes: None,
             id: self.id(),
+            dry_run: false,
         };
         let requests = goals.into_iter().map(start).collect();
         self.ask(requests);

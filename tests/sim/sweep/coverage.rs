@@ -4,9 +4,9 @@
 use super::parts::{Part, in_parts};
 use crate::kinds::Kind;
 use crate::runner::{assert_all_pass, seeds};
-use isx_core::marks::Mark;
 use isx_sim::Report;
 use isx_sim::fault::Fault;
+use isx_state::marks::Mark;
 
 /// What is counted, its sum over the runs, and the number that the sum must exceed.
 fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {

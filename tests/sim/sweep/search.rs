@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use crate::kinds::Kind;
 use crate::runner::{check, in_parallel, outcome, seeds, variable};
 use crate::shrink::shrink;
-use isx_core::marks::{Mark, Reached};
 use isx_sim::fault::Fault;
 use isx_sim::{Options, Report, Step, Window};
+use isx_state::marks::{Mark, Reached};
 
 /// The kind is drawn: taken in turn, it would always meet the same residues of the seed, which choose other things.
 fn run_of(seed: u64) -> (Kind, Options) {

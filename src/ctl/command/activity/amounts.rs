@@ -10,7 +10,6 @@ use crate::error::CtlError;
 use isx_client::{Client, ClientError};
 use isx_protocol::activity::OperationState;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response};
 use isx_protocol::tentative::{LedgerItem, LedgerPage, Operation, Stage};
 
 /// One requester as it was asked.
@@ -92,14 +91,8 @@ async fn side(client: &Client, requester: &Position, holder: &Position) -> Resul
 
 async fn operations(client: &Client, of: &Position) -> Result<Vec<Operation>, ClientError> {
     let (service, key) = of.parts();
-    let request = Request::Operations {
-        service: service.to_owned(),
-        key: key.unwrap_or("").to_owned(),
-    };
-    match client.request(request).await? {
-        Response::Operations(all) => Ok(all),
-        _ => Ok(Vec::new()),
-    }
+    let all = client.reservations(service, key.unwrap_or(""), &[]).await?;
+    Ok(all.items.into_iter().map(|known| known.operation).collect())
 }
 
 /// What one requester and its holder can't both be right about.

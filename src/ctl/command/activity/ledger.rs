@@ -7,14 +7,13 @@ use serde_json::{Value, json};
 use crate::command::activity::names::Named;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::exit;
 use crate::link::Services;
 use crate::render::table::{Cell, Format, Listing};
 use crate::render::text;
 use crate::render::text::{dash, named, now_ms, timestamp};
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response};
 use isx_protocol::tentative::{LEDGER_ITEMS_MAX, LedgerItem, LedgerPage, LedgerPool};
 
 /// What makes a line of the ledger.
@@ -32,15 +31,9 @@ pub(crate) async fn pages(client: &Client, from: Position, to: Position) -> Resu
     let mut all = LedgerPage::default();
     let (mut from, mut resume) = (from, bytes::Bytes::new());
     loop {
-        let request = Request::Ledger {
-            from: from.clone(),
-            to: to.clone(),
-            resume: resume.clone(),
-            limit: LEDGER_ITEMS_MAX,
-        };
-        let Response::Ledger(page) = client.request(request).await? else {
-            return Err(CtlError::new(exit::UNEXPECTED, "a node answered something else"));
-        };
+        let page = client
+            .request(ask::ledger(from.clone(), to.clone(), resume.clone(), LEDGER_ITEMS_MAX))
+            .await?;
         all.pools.extend(page.pools);
         all.items.extend(page.items);
         match page.next {

@@ -17,8 +17,9 @@ use crate::render::text;
 use crate::render::text::{named, now_ms, timestamp};
 use isx_client::Client;
 use isx_protocol::activity::{ActivityFilter, ActivityItem, SendView};
+use isx_protocol::ask;
 use isx_protocol::key::Position;
-use isx_protocol::request::{LIST_ITEMS_MAX, Request, Response};
+use isx_protocol::request::LIST_ITEMS_MAX;
 
 pub(crate) struct Wanted {
     pub(crate) of: Option<Side>,
@@ -51,21 +52,8 @@ pub(crate) async fn walk(
 ) -> Result<(), CtlError> {
     let (mut from, mut after) = (from, None);
     loop {
-        let request = Request::ListActivities {
-            from: from.clone(),
-            to: to.clone(),
-            after,
-            filter,
-            limit: LIST_ITEMS_MAX,
-        };
-        let Response::ActivitiesListed {
-            items,
-            after: behind,
-            next,
-        } = client.request(request).await?
-        else {
-            return Err(CtlError::new(exit::UNEXPECTED, "a node answered something else"));
-        };
+        let page = ask::list_activities(from.clone(), to.clone(), after, filter, LIST_ITEMS_MAX);
+        let (items, behind, next) = client.request(page).await?;
         for item in items {
             if !take(item) {
                 return Ok(());

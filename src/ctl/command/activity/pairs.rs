@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use isx_client::{Client, ClientError};
 use isx_protocol::activity::{ActivityView, SendView};
+use isx_protocol::ask;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response};
 
 /// One direction of a pair, asked for at both ends.
 #[derive(Debug, Clone)]
@@ -196,17 +196,9 @@ pub(crate) async fn view(
     limit: u32,
 ) -> Result<ActivityView, ClientError> {
     let (service, key) = entity.parts();
-    let request = Request::Activities {
-        service: service.to_owned(),
-        key: key.unwrap_or("").to_owned(),
-        with: with.cloned(),
-        after,
-        limit,
-    };
-    match client.request(request).await? {
-        Response::Activities(view) => Ok(*view),
-        _ => Ok(ActivityView::default()),
-    }
+    client
+        .request(ask::activities(service, key.unwrap_or(""), with.cloned(), after, limit))
+        .await
 }
 
 #[cfg(test)]

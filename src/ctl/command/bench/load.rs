@@ -70,7 +70,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "PER_S")]
     pub rate: Option<u32>,
     /// Size of each document
-    #[arg(long, alias = "value-bytes", default_value = "300", value_name = "SIZE", value_parser = size_within(20..=1_000_000))]
+    #[arg(long, default_value = "300", value_name = "SIZE", value_parser = size_within(20..=1_000_000))]
     pub value_size: u64,
     /// Number of distinct keys, chosen uniformly; defaults to 300 with `--workload activity`
     #[arg(long, default_value_if("workload", "activity", "300"), default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]

@@ -2,8 +2,9 @@
 use std::time::{Duration, Instant};
 
 use isx_client::{Client, ClientError};
+use isx_protocol::ask;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Request, Response};
+use isx_protocol::request::Change;
 use isx_protocol::tentative::{Stage, Tentative};
 
 /// The key of the entity that has the pool.
@@ -34,17 +35,13 @@ pub(super) async fn take(client: &Client, requesters: &str, holders: &str, reque
     };
     let written = client.change(requesters, requester, Change::Tentative(reserve)).await?;
     let operation = written.sent.iter().find_map(|sent| sent.operation).unwrap_or_default();
-    let (service, key) = (requesters.to_owned(), requester.to_owned());
-    let (look, began) = (Request::Operations { service, key }, Instant::now());
+    let began = Instant::now();
     while began.elapsed() < client.timeout() {
         tokio::time::sleep(LOOK_EVERY).await;
-        let Response::Operations(all) = client.request(look.clone()).await? else {
-            break;
-        };
-        if !all
-            .iter()
-            .any(|known| (known.operation, known.stage) == (operation, Stage::Asked))
-        {
+        let all = client
+            .request(ask::reservations(requesters, requester, vec![operation]))
+            .await?;
+        if !all.items.iter().any(|known| known.operation.stage == Stage::Asked) {
             break;
         }
     }

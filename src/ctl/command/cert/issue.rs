@@ -10,13 +10,12 @@ use crate::args::within;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::unexpected;
 use crate::render::text::{now_ms, timestamp};
 use isx_client::{Client, ClientError};
+use isx_protocol::ask;
 use isx_protocol::error::{Class, Code};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Role;
-use isx_protocol::request::{Request, Response};
 use isx_security::bundle;
 use isx_security::ca::{
     Authority, Identity, certificate_request, certificate_request_for, read_key, replace_certificate,
@@ -79,17 +78,9 @@ async fn sign(
     let mut nodes = client.cached_map().nodes;
     nodes.retain(|node| node.membership.is_member());
     for node in nodes {
-        let request = Request::SignCertificate {
-            csr_pem: csr_pem.to_owned(),
-            user: user.map(str::to_owned),
-            ttl_s: ttl.map_or(0, |ttl| ttl.as_secs().max(1)),
-        };
-        match client.ask(node.id, request).await {
-            Ok(Response::Signed {
-                certificate_pem,
-                ca_pem,
-            }) => return Ok((certificate_pem, ca_pem)),
-            Ok(_) => return Err(unexpected()),
+        let ttl_s = ttl.map_or(0, |ttl| ttl.as_secs().max(1));
+        match client.ask(node.id, ask::sign_certificate(csr_pem, user, ttl_s)).await {
+            Ok(signed) => return Ok(signed),
             Err(error) => {
                 let code = error.wire().map(|error| error.code);
                 let is_final = code.is_some_and(|code| code != Code::BadTarget && code.class() != Class::Retry);

@@ -54,6 +54,7 @@ pub(super) async fn revoke(env: &Environment, wanted: &str, is_unseen: bool) -> 
         Request::Order {
             order,
             id: RequestId::random(),
+            dry_run: false,
         },
         &format!("revoke {what} permanently"),
     )

@@ -21,12 +21,10 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::link::ask;
 use isx_client::Client;
-use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::level::{self, NodeLevels};
+use isx_protocol::level;
 use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
-use isx_protocol::trial::Trial;
 use isx_protocol::trust::TrustStep;
 use isx_security::bundle::TrustedCa;
 use isx_security::ca::{Authority, write_certificate, write_key};
@@ -61,24 +59,13 @@ pub(super) async fn rotate(env: &Environment, args: RotateCa) -> Ended {
     // The steps have no dry run. This order changes nothing, and needs the same role and a directory that can sign.
     ask(
         &client,
-        Request::TryChange(Trial::Order(Order::Finalize { level: level::BASE })),
+        Request::Order {
+            order: Order::Finalize { level: level::BASE },
+            id: Default::default(),
+            dry_run: true,
+        },
     )
     .await?;
-    let statuses = client.statuses_within(env.global.timeout).await;
-    if statuses
-        .iter()
-        .flat_map(|(_, status)| status)
-        .map(|status| NodeLevels::of(status).active)
-        .max()
-        < Some(level::CERTIFICATES)
-    {
-        return Err(isx_client::ClientError::Refused(level::refusal(
-            Code::ProtocolVersion,
-            "rotating the CA",
-            level::CERTIFICATES,
-        ))
-        .into());
-    }
     let nodes = survey(&client).await?;
     match args.out.as_ref().or(args.ca.as_ref()) {
         Some(directory) => start(env, &client, &nodes, directory, &args).await,

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use crate::command::user::word;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
+use crate::link::why;
 use crate::link::{NODE_LIMIT, access};
-use crate::link::{unexpected, why};
 use crate::render::table::Listing;
 use crate::render::text::{now_ms, timestamp};
 use isx_client::Client;
 use isx_protocol::access_list::key_id;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::user::{CertificateUse, CertificateView};
 use isx_security::files::read_credentials;
 use isx_security::lives::{Validity, span_text};
@@ -48,12 +48,11 @@ pub(super) async fn in_use(client: &Client) -> Result<(Vec<CertificateView>, Vec
     let nodes = client.cached_map().nodes.into_iter();
     for node in nodes.filter(|node| node.membership.is_member()) {
         let client = client.clone();
-        asked.spawn(async move { (client.ask(node.id, Request::Certificates).await, node) });
+        asked.spawn(async move { (client.ask(node.id, ask::certificates()).await, node) });
     }
     for (answer, node) in asked.join_all().await {
         match answer {
-            Ok(Response::Certificates(views)) => all.extend(views),
-            Ok(_) => return Err(unexpected()),
+            Ok(views) => all.extend(views),
             Err(error) => silent.push(format!("{} does not answer: {}", node.name, why(error))),
         }
     }

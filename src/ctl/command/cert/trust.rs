@@ -8,7 +8,7 @@ use crate::exit;
 use crate::link::{NODE_LIMIT, unexpected, why};
 use isx_client::Client;
 use isx_protocol::access_list::key_id;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::shard_map::NodeInfo;
 use isx_protocol::trust::{TrustState, TrustStep};
 use isx_security::bundle::{TrustedCa, authorities};
@@ -37,9 +37,8 @@ impl NodeTrust {
 }
 
 pub(super) async fn send(client: &Client, node: &NodeInfo, step: TrustStep) -> Result<NodeTrust, CtlError> {
-    let state = match client.ask(node.id, Request::Trust(step)).await {
-        Ok(Response::Trust(state)) => *state,
-        Ok(_) => return Err(unexpected()),
+    let state = match client.ask(node.id, ask::trust(step)).await {
+        Ok(state) => state,
         Err(error) if error.wire().is_some() || error.is_unknown() => return Err(error.into()),
         Err(error) => {
             let text = format!(

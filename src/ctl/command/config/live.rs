@@ -14,7 +14,7 @@ use crate::render::shell::command;
 use isx_client::Client;
 use isx_protocol::op::Settings;
 use isx_protocol::operator::RouterSettings;
-use isx_protocol::settings::{daemon_keys, variable};
+use isx_protocol::settings::{DAEMON_KEYS, variable};
 use isx_protocol::spelling::nearest;
 
 const ROUTER: &str = "router.";
@@ -59,7 +59,7 @@ pub(super) fn unknown(key: &str) -> CtlError {
     let known = live
         .iter()
         .map(|(key, _)| key.as_str())
-        .chain(daemon_keys().map(|key| &**key));
+        .chain(DAEMON_KEYS.iter().map(|key| &**key));
     let meant = nearest(key, known).map(|meant| format!("; there is `{meant}`"));
     CtlError::new(
         exit::NOT_FOUND,
@@ -96,7 +96,7 @@ impl Live {
     pub(super) fn with(&self, changes: &[(String, String)]) -> Result<Self, CtlError> {
         let mut this = self.clone();
         for (key, value) in changes {
-            if daemon_keys().any(|known| *known == key.as_str()) {
+            if DAEMON_KEYS.iter().any(|known| *known == key.as_str()) {
                 let text = format!(
                     "`{key}` is read when a node starts: set it in each isxd.toml, or as {}, and restart",
                     variable(key)

@@ -18,7 +18,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::inspection::{Inspected, Setting, Topic};
 use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
-use isx_protocol::settings::daemon_keys;
+use isx_protocol::settings::DAEMON_KEYS;
 use isx_protocol::waits::some_of;
 use live::Live;
 
@@ -154,7 +154,10 @@ async fn rows(env: &Environment, nodes: &[String]) -> Result<(Cluster, Vec<Row>)
             .into_iter()
             .filter(|_| wanted.is_empty() || wanted.contains(&node))
         {
-            let place = daemon_keys().position(|key| *key == setting.key).unwrap_or(usize::MAX);
+            let place = DAEMON_KEYS
+                .iter()
+                .position(|key| *key == setting.key)
+                .unwrap_or(usize::MAX);
             by_key
                 .entry((place, setting.key.clone()))
                 .or_default()
@@ -240,10 +243,12 @@ async fn set(env: &Environment, changes: &[(String, String)], is_meant: bool) ->
         (after.cluster != before.cluster).then(|| Request::SetSettings {
             settings,
             id: RequestId::random(),
+            dry_run: false,
         }),
         (after.router != before.router).then(|| Request::Order {
             order,
             id: RequestId::random(),
+            dry_run: false,
         }),
     ];
     if is_meant && after != before {

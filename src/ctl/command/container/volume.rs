@@ -21,6 +21,7 @@ use crate::render::text::now_ms;
 use crate::roll_call::{Phase, RollCall};
 use isx_client::context::{Context, Contexts};
 use isx_client::{Client, ConnectError, ConnectOptions};
+use isx_durable::first_start::{HOLDS_FOR, MARK};
 use isx_protocol::id::ClusterId;
 use isx_protocol::message::Role;
 use isx_protocol::request::Request;
@@ -28,7 +29,6 @@ use isx_protocol::shard_map::usual_copies;
 use isx_protocol::token::Allowed;
 use isx_security::ca::{self, Authority};
 use isx_security::files::{Draft, read_credentials};
-use isx_security::first_start::{HOLDS_FOR, MARK};
 
 const NEEDS_MAJORITY: &str =
     "A node joins only while a majority of the others runs; if their volumes are lost too, see `isxctl recover --help`";

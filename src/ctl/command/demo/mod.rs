@@ -18,7 +18,7 @@ use crate::{dev, exit};
 use isx_client::Client;
 use isx_protocol::id::{NodeId, RequestId};
 use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Request, Response};
+use isx_protocol::request::Change;
 use isx_protocol::tentative::{Stage, Tentative};
 use load::Writers;
 
@@ -251,16 +251,12 @@ impl Demo<'_> {
             .try_for_each(|asked| asked.map(drop))?;
         let mut winners = 0;
         for key in racers() {
-            let request = Request::Operations {
-                service: "profile".to_owned(),
-                key,
-            };
-            let decided = async || match client.request(request.clone()).await? {
-                Response::Operations(all) => Ok(all
+            let decided = async || {
+                let all = client.reservations("profile", &key, &[]).await?.items;
+                Ok(all
                     .first()
-                    .map(|known| known.stage)
-                    .filter(|stage| *stage != Stage::Asked)),
-                _ => Ok(None),
+                    .map(|known| known.operation.stage)
+                    .filter(|stage| *stage != Stage::Asked))
             };
             winners += u64::from(matches!(
                 self.until("the campaign has decided", decided).await?,

@@ -23,9 +23,10 @@ use crate::render::text::counted;
 use crate::{dev, exit};
 use faults::{ChaosArgs, TimeArgs};
 use isx_client::{Client, ConnectOptions};
+use isx_protocol::ask;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::lanes::LANES_MAX;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::Request;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
 use isx_protocol::token::Allowed;
 use place::{DevPlace, directory, lead};
@@ -427,7 +428,7 @@ async fn up(
     let client = serving?;
     note_departed(&client, &dev::nodes(&directory)?).await?;
     if lanes.is_some() && !dev::lanes::wait_until_admitted(&client, limit).await {
-        env.say("warning: some lanes are still waiting, and need feature level 3; see `isxctl top lanes`");
+        env.say("warning: some lanes are still waiting; see `isxctl top lanes`");
     }
     let (gone, nodes): (Vec<LocalNode>, _) = dev::nodes(&directory)?.into_iter().partition(|node| node.has_left);
     for node in &gone {
@@ -590,7 +591,7 @@ async fn wait_until_serving(
 async fn without_map(client: &Client, nodes: impl Iterator<Item = &NodeInfo>) -> Vec<String> {
     let mut lines = Vec::new();
     for node in nodes {
-        if !matches!(client.ask(node.id, Request::Map).await, Ok(Response::Map(map)) if map.version > 0) {
+        if !client.ask(node.id, ask::map()).await.is_ok_and(|map| map.version > 0) {
             lines.push(format!("{} has not heard from the directory", node.name));
         }
     }

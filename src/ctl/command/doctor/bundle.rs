@@ -61,7 +61,7 @@ pub(super) async fn write(
     for (name, request) in [
         ("log.txt", Request::Inspect(Topic::Log)),
         ("config.txt", Request::Inspect(Topic::Config)),
-        ("metrics.txt", Request::Metrics),
+        ("metrics.txt", Request::Metrics { protobuf: false }),
     ] {
         for (node, answer) in inspect::each(client, nodes.iter().copied(), &request).await {
             match answer.and_then(text_of) {
@@ -84,7 +84,7 @@ pub(super) async fn write(
 
 fn text_of(answer: Response) -> Result<String, String> {
     let inspected = match answer {
-        Response::Metrics(text) => return Ok(text),
+        Response::Metrics(text) => return Ok(String::from_utf8_lossy(&text).into_owned()),
         Response::Inspected(inspected) => Some(*inspected),
         _ => None,
     };

@@ -18,10 +18,10 @@ use crate::render::table::Listing;
 use crate::render::text::{millis, now_ms, summary};
 use checks::{Check, Examined};
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::NodeId;
-use isx_protocol::inspection::{Inspected, Setting, Topic};
+use isx_protocol::inspection::Setting;
 use isx_protocol::member::is_loopback;
-use isx_protocol::request::{Request, Response};
 
 /// What is examined.
 #[derive(Debug, Clone, Args)]
@@ -94,17 +94,13 @@ pub(crate) async fn run(env: &Environment, args: DoctorArgs) -> Ended {
 async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
     let has_gateway = has_gateway(client, node).await?;
     let blocked_gateway = blocked_gateway(client, node).await;
-    let file_system = match client.ask(node, Request::Inspect(Topic::FileSystem)).await {
-        Ok(Response::Inspected(ref answer)) if let Inspected::FileSystem(kind) = &**answer => kind.clone(),
-        _ => None,
-    };
+    let file_system = client.ask(node, ask::file_system()).await.ok().flatten();
     let mut best: Option<Examined> = None;
     for _ in 0..CLOCK_PROBES {
         let (began, sent_ms) = (Instant::now(), now_ms());
-        let Ok(Response::Inspected(answer)) = client.ask(node, Request::Inspect(Topic::Host)).await else {
+        let Ok(host) = client.ask(node, ask::host()).await else {
             break;
         };
-        let Inspected::Host(host) = *answer else { break };
         let error_ms = (began.elapsed().as_millis() as u64).div_ceil(2) + 1;
         if best.as_ref().is_none_or(|best| error_ms < best.error_ms) {
             let ahead_ms = host.wall_ms as i64 - (sent_ms + error_ms - 1) as i64;
@@ -123,9 +119,7 @@ async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
 
 /// A gateway on loopback is not meant for this machine.
 async fn blocked_gateway(client: &Client, node: NodeId) -> Option<String> {
-    let Ok(Response::Gateway { urls, .. }) = client.ask(node, Request::Gateway).await else {
-        return None;
-    };
+    let (urls, ..) = client.ask(node, ask::gateway()).await.ok()?;
     let address = urls
         .iter()
         .find_map(|url| url.strip_prefix("https://"))
@@ -135,12 +129,7 @@ async fn blocked_gateway(client: &Client, node: NodeId) -> Option<String> {
 }
 
 async fn has_gateway(client: &Client, node: NodeId) -> Option<bool> {
-    let Ok(Response::Inspected(answer)) = client.ask(node, Request::Inspect(Topic::Config)).await else {
-        return None;
-    };
-    let Inspected::Config(settings) = *answer else {
-        return None;
-    };
+    let settings = client.ask(node, ask::config()).await.ok()?;
     let is_listener = |setting: &&Setting| matches!(&*setting.key, "http.listen" | "http.plain");
     Some(
         settings

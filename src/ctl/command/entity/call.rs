@@ -10,18 +10,18 @@ use super::document::{Document, read_document};
 use crate::command::why::handlers::why_queued;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::handlers::{inbox, inbox_response, query};
-use crate::link::unexpected;
+use crate::link::handlers::inbox;
 use crate::render::shell::command;
 use crate::render::table::Format;
 use crate::render::{json, visible};
 use crate::screen::{tell, waiting};
 use crate::{exit, journal};
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE, InboxQuery, InboxResponse, InboxWrite, LIST_MAX, Origin};
-use isx_protocol::request::{Condition, Request, Response, Write};
+use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE, InboxWrite, LIST_MAX, Origin};
+use isx_protocol::request::{Condition, Write};
 use isx_protocol::units::millis;
 
 /// One request waits at most this long, so that a dead leader does not use up a long wait.
@@ -116,18 +116,14 @@ async fn cancel_queued(
         }
         None => id,
     };
-    let lookup = Request::Inbox {
-        service: service.to_owned(),
-        key: key.to_owned(),
-        query: InboxQuery::Reply { request, wait_ms: 0 },
-    };
+    let lookup = ask::reply(service, key, request, 0);
     let write = Write {
         id: RequestId::random(),
         ..Write::new(service, key, InboxWrite::Cancel { request }.into())
     };
     // A write that finds nothing to cancel would count as a change.
-    match call_state(client.request(lookup).await?)? {
-        CallState::Queued => Ok((request, call_state(client.request(Request::Write(write)).await?)?)),
+    match client.request(lookup).await? {
+        CallState::Queued => Ok((request, client.request(ask::call(write, None)).await?)),
         ended => Ok((request, ended)),
     }
 }
@@ -162,13 +158,6 @@ pub(super) async fn cancel(env: &Environment, service: &str, key: &str, request:
     env.print_either(&document, &format!("{name}   {verb}   request {request}\n"))
 }
 
-fn call_state(response: Response) -> Result<CallState, CtlError> {
-    match inbox_response(response)? {
-        InboxResponse::Call(state) => Ok(state),
-        _ => Err(unexpected()),
-    }
-}
-
 impl Call<'_> {
     /// The write does not wait for the handler, so a time limit or Ctrl-C during the wait leaves no doubt that the call is queued.
     async fn queue(&self, handler: String, data: Bytes, deadline: Option<Duration>) -> Result<CallState, CtlError> {
@@ -188,28 +177,22 @@ impl Call<'_> {
             condition: Condition::Always,
             change,
         };
-        let response = self.client.request(Request::Write(write)).await.map_err(|error| {
+        self.client.request(ask::call(write, None)).await.map_err(|error| {
             let mut error = CtlError::from(error);
             if error.code == Some(Code::NotAccepted) {
                 error.exit = exit::REFUSED;
                 error.next = vec![command!("isxctl schema show {}", service)];
             }
             error
-        });
-        call_state(response?)
+        })
     }
 
     async fn poll(&self, wait: Duration) -> Result<CallState, CtlError> {
-        let reply = InboxQuery::Reply {
-            request: self.id,
-            wait_ms: wait.as_millis() as u32,
-        };
-        let request = query(self.service, self.key, reply);
-        call_state(
-            self.client
-                .request_within(request, wait + self.env.global.timeout)
-                .await?,
-        )
+        let reply = ask::reply(self.service, self.key, self.id, wait.as_millis() as u32);
+        Ok(self
+            .client
+            .request_within(reply, wait + self.env.global.timeout)
+            .await?)
     }
 
     async fn wait(&self, mut state: CallState, limit: Duration) -> Result<CallState, CtlError> {

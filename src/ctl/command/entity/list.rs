@@ -2,7 +2,7 @@
 use serde_json::json;
 
 use super::read::{field_of, listing};
-use crate::command::index::{lag_json, lag_text, unbuilt_advice};
+use crate::command::index::{lag_json, lag_text};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -111,9 +111,8 @@ async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[St
     }
     if let Some((name, lag)) = &index {
         if source.is_partial {
-            let advice = unbuilt_advice(name, client.index_state(&service).await?.level);
             env.say_even_if_quiet(&format!(
-                "partial: {name} is not built yet, so entities may be missing; {advice}"
+                "partial: {name} is not built yet, so entities may be missing; the cluster is building it"
             ));
         } else if lag.outstanding > 0 {
             env.say(&format!(

@@ -66,9 +66,7 @@ pub(super) async fn run(
     }
     let client = env.connect().await?;
     let (all, has_older) = match read(&client, service, key, from_ms, &args).await {
-        Err(ClientError::Refused(error))
-            if !is_required && matches!(error.code, Code::NotRetained | Code::ProtocolVersion) =>
-        {
+        Err(ClientError::Refused(error)) if !is_required && error.code == Code::NotRetained => {
             return history(env, service, key, since).await;
         }
         Ok((all, false)) if !is_required && all.entries.is_empty() => return history(env, service, key, since).await,

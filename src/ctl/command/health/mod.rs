@@ -76,6 +76,7 @@ async fn mute(env: &Environment, code: &str, length: Option<Duration>) -> Ended 
         Request::Order {
             order,
             id: RequestId::random(),
+            dry_run: false,
         },
     )
     .await?;

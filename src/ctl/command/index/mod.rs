@@ -19,10 +19,11 @@ use crate::render::text;
 use crate::render::text::{now_ms, timestamp};
 use crate::{exit, journal};
 use isx_client::{Client, ClientError, IndexLag, ListQuery};
+use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::id::{ClusterId, RequestId};
 use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Condition, ListItem, Request, Response, Write};
+use isx_protocol::request::{Change, Condition, ListItem, Write};
 use isx_protocol::schema::document::Document;
 use isx_protocol::schema::{Field, included, index};
 
@@ -104,15 +105,6 @@ pub(crate) fn lag_text(lag: &IndexLag) -> String {
     }
 }
 
-/// What completes an index in a cluster of this feature level.
-pub(crate) fn unbuilt_advice(name: &str, level: u32) -> String {
-    if level >= isx_protocol::level::QUERIES {
-        "the cluster is building it".to_owned()
-    } else {
-        command!("run isxctl index rebuild {}", name)
-    }
-}
-
 pub(crate) fn lag_json(lag: &IndexLag) -> Value {
     json!({"outstanding": lag.outstanding, "oldest": lag.oldest_ms.map(timestamp), "atLeast": lag.is_at_least,
            "built": !lag.is_unbuilt})
@@ -135,15 +127,12 @@ async fn list(env: &Environment) -> Ended {
     let asked = async {
         let records = schema::records(&client, None).await?;
         let map = client.map().await?;
-        let (mut wanted, mut level) = (Vec::new(), 0);
+        let mut wanted = Vec::new();
         for record in &records {
             let read = record.schema.parse();
             let read = read.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))?;
             for field in read.indexes() {
                 let lag = client.index_lag(&read.service, &field.name).await?;
-                if lag.is_unbuilt {
-                    level = client.index_state(&read.service).await?.level;
-                }
                 wanted.push((index::service_of(&read.service, &field.name), Some(lag)));
             }
         }
@@ -156,11 +145,11 @@ async fn list(env: &Environment) -> Ended {
                 wanted.push((service.name.clone(), None));
             }
         }
-        Ok::<_, CtlError>((wanted, level))
+        Ok::<_, CtlError>(wanted)
     };
     let (asked, cluster) = (asked.await, client.cluster());
     client.close().await;
-    let (wanted, level) = asked?;
+    let wanted = asked?;
     let shards = held.in_order();
     let rows = |name: &str| {
         let own = shards.iter().filter(|health| health.shard.range.service() == name);
@@ -211,8 +200,9 @@ async fn list(env: &Environment) -> Ended {
         .iter()
         .filter(|listed| listed.lag.is_some_and(|lag| lag.is_unbuilt))
     {
-        let advice = unbuilt_advice(name, level);
-        env.say(&format!("{name} may lack entities that are older than it: {advice}"));
+        env.say(&format!(
+            "{name} may lack entities that are older than it: the cluster is building it"
+        ));
     }
     if let Some(next) = listing.next.first() {
         env.say(&format!("no schema wants it any more: {next}"));
@@ -258,7 +248,6 @@ struct Work {
     name: String,
     /// The field, where the schema has an index over it.
     field: Option<Field>,
-    level: u32,
     limit: Duration,
     mends: bool,
 }
@@ -307,7 +296,6 @@ async fn compare_with(
         service: service.to_owned(),
         name: name.to_owned(),
         field: wanted,
-        level: client.index_state(service).await?.level,
         limit: env.global.timeout,
         mends: wish != Wish::Verify && !dry_run,
     });
@@ -335,7 +323,7 @@ async fn compare_with(
             )),
         });
     }
-    if is_whole && (work.level < isx_protocol::level::QUERIES || tally.mended + tally.on_the_way == 0) {
+    if is_whole && tally.mended + tally.on_the_way == 0 {
         schema::note_built(client, name).await?;
         tally.is_built = true;
     } else if wish == Wish::Rebuild {
@@ -367,7 +355,6 @@ pub(crate) async fn clear(env: &Environment, client: &Client, service: &str, nam
         service: service.to_owned(),
         name: name.to_owned(),
         field: None,
-        level: client.index_state(service).await?.level,
         limit: env.global.timeout,
         mends: true,
     });
@@ -539,7 +526,7 @@ impl Work {
         let (Ok(document), Some(field)) = (Document::parse(document), &self.field) else {
             return Vec::new();
         };
-        let values = field.entry_values(&document, self.level);
+        let values = field.entry_values(&document, isx_protocol::level::NEWEST);
         values.iter().map(|value| index::entry_key(value, key)).collect()
     }
 
@@ -625,18 +612,8 @@ impl Work {
     }
 
     async fn is_on_the_way(&self, key: &str, entry: &str) -> Result<bool, CtlError> {
-        let request = Request::ShowPair {
-            service: self.service.clone(),
-            key: key.to_owned(),
-            with: Position::new(&self.name, entry),
-        };
-        match self.client.request(request).await? {
-            Response::Pair(pair) => Ok(!pair.outstanding.is_empty()),
-            _ => Err(CtlError::new(
-                exit::UNEXPECTED,
-                "a node gave an answer that does not fit the question",
-            )),
-        }
+        let pair = ask::pair(&self.service, key, Position::new(&self.name, entry));
+        Ok(!self.client.request(pair).await?.outstanding.is_empty())
     }
 
     /// Has the entity send its entry anew, and take back what is not its own.

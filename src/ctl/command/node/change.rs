@@ -118,9 +118,6 @@ pub enum NodeVerb {
         /// Admit the node without `isxctl node approve`
         #[arg(long)]
         no_approval: bool,
-        /// Accepted for compatibility; approval is the default
-        #[arg(long, hide = true, conflicts_with = "no_approval")]
-        approve: bool,
     },
     /// Approve a pending join request
     Approve {
@@ -221,7 +218,6 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
             name,
             no_approval,
             replaces,
-            approve: _,
         } => {
             let allowed = Allowed {
                 uses: 1,
@@ -264,7 +260,18 @@ async fn admit(env: &Environment, client: &Client, node: (NodeId, String), yes: 
     let verb = if yes { "let in" } else { "send away" };
     let order = Order::Admit { node: node.0, yes };
     let id = RequestId::random();
-    match link::change(env, client, Request::Order { order, id }, &format!("{verb} {}", node.1)).await? {
+    match link::change(
+        env,
+        client,
+        Request::Order {
+            order,
+            id,
+            dry_run: false,
+        },
+        &format!("{verb} {}", node.1),
+    )
+    .await?
+    {
         Response::Registered(info) => {
             let membership = format!("{:?}", info.membership).to_lowercase();
             env.print_either(&node_json(&info), &format!("{}  {membership}\n", info.name))
@@ -293,7 +300,12 @@ async fn change(env: &Environment, client: &Client, node: (NodeId, String), chan
 
 fn changed(node: NodeId, change: NodeChange) -> Request {
     let id = RequestId::random();
-    Request::ChangeNode { node, change, id }
+    Request::ChangeNode {
+        node,
+        change,
+        id,
+        dry_run: false,
+    }
 }
 
 /// What the directory has of a node after a change.

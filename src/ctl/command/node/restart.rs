@@ -4,22 +4,14 @@ use std::collections::BTreeSet;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{Cluster, ask, unexpected};
+use crate::link::Cluster;
 use crate::render::table::Listing;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::NodeId;
-use isx_protocol::operator::{Question, Told};
-use isx_protocol::request::{Request, Response};
 
 pub(crate) async fn restart_order(env: &Environment, cluster: &Cluster, client: &Client, max_parallel: u32) -> Ended {
-    let question = Question::RestartOrder { max_parallel };
-    let batches = match ask(client, Request::Question(question)).await? {
-        Response::Told(told) => match *told {
-            Told::Batches(batches) => batches,
-            _ => return Err(unexpected()),
-        },
-        _ => return Err(unexpected()),
-    };
+    let batches = client.request(ask::restart_order(max_parallel)).await?;
     let names = |batch: &[NodeId]| batch.iter().map(|&node| cluster.node_name(node)).collect::<Vec<_>>();
     let zones = |batch: &[NodeId]| {
         let nodes = cluster.nodes.iter().filter(|info| batch.contains(&info.id));

@@ -15,7 +15,7 @@ use crate::render::shell::command;
 use crate::render::table::{Cell, Format, Listing};
 use crate::render::text::{counted, millis, size, span, summary, timestamp};
 use isx_protocol::id::NodeId;
-use isx_protocol::lanes::{LaneState, LaneStatus};
+use isx_protocol::lanes::LaneState;
 use isx_protocol::observation::{HOST_LOST, KILLED};
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{Membership, NodeInfo};
@@ -170,10 +170,10 @@ fn listing(cluster: &Cluster) -> Listing<'_, Seen<'_>> {
     }
     listing
         .wide("GATEWAY", "gateway", |seen| {
-            seen.status.and_then(NodeStatus::gateway).map(str::to_owned)
+            seen.status.and_then(|status| status.gateway.clone())
         })
         .wide("LANES", "lanes", |seen| {
-            seen.status.map(|status| LaneStatus::all_of(status).len().max(1))
+            seen.status.map(|status| status.lanes.len().max(1))
         })
 }
 
@@ -249,7 +249,8 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
     };
     if env.wants_document() {
         let counters: serde_json::Map<String, Value> = status
-            .counts()
+            .counters
+            .iter()
             .map(|(name, count)| (name.clone(), json!(count)))
             .collect();
         let replicas: Vec<Value> = status
@@ -258,15 +259,15 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
             .map(|replica| {
                 json!({"shard": replica.shard.id.to_string(), "state": replica.state, "term": replica.term,
                        "applied": replica.applied, "committed": replica.committed, "lastIndex": replica.last_index,
-                       "entities": replica.entities, "bytes": replica.bytes, "estimated": cluster.counters_of(status.node).is_estimate(replica)})
+                       "entities": replica.entities, "bytes": replica.bytes, "estimated": replica.is_estimate})
             })
             .collect();
         let mut object = json!({
             "schema": "isx.node.show/1", "node": node.name, "id": node.id.to_string(), "address": node.address,
             "zone": node.zone, "version": status.version, "findings": status.findings, "counters": counters,
             "certificateEnds": certificate_ends_ms(status).map(timestamp), "replicas": replicas,
-            "certificateEndsMs": status.certificate_ends_ms, "gateway": status.gateway(),
-            "lanes": LaneStatus::all_of(status),
+            "certificateEndsMs": status.certificate_ends_ms, "gateway": status.gateway.as_deref(),
+            "lanes": status.lanes,
             "exits": Vec::from_iter(exits(status).into_iter().map(|(at_ms, why)| json!({"at": timestamp(at_ms), "why": why}))),
         });
         for (name, of) in NodeStatus::FIGURES {
@@ -294,13 +295,13 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
     if status.certificate_ends_ms > 0 {
         text += &format!("certificate  good until {}\n", timestamp(status.certificate_ends_ms));
     }
-    if let Some(url) = status.gateway() {
+    if let Some(url) = status.gateway.as_deref() {
         text += &format!("gateway  {url}\n");
     }
     for (at_ms, why) in exits(status) {
         text += &exit_line(at_ms, &why);
     }
-    for lane in LaneStatus::all_of(status) {
+    for lane in &status.lanes {
         if lane.state == LaneState::Lost {
             text += &format!("lane  {}   {}\n", lane.lane, lane.state);
             continue;
@@ -322,7 +323,11 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
         let link = if peer.connected { "connected" } else { "not connected" };
         text += &format!("peer  {}   {link}   {heard}\n", cluster.node_name(peer.node));
     }
-    let counters: Vec<String> = status.counts().map(|(name, count)| format!("{name} {count}")).collect();
+    let counters: Vec<String> = status
+        .counters
+        .iter()
+        .map(|(name, count)| format!("{name} {count}"))
+        .collect();
     text += &format!("counters  {}\n", counters.join("  "));
     for finding in &status.findings {
         text += &format!("finding  {finding}\n");
@@ -335,17 +340,9 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
         .column("APPLIED", "", |replica| replica.applied)
         .column("COMMITTED", "", |replica| replica.committed)
         .column("ENTITIES", "", |replica| {
-            (
-                marked(replica.entities, cluster.counters_of(status.node).is_estimate(replica)),
-                replica.entities,
-            )
+            (marked(replica.entities, replica.is_estimate), replica.entities)
         })
-        .column("SIZE", "", |replica| {
-            marked(
-                size(replica.bytes),
-                cluster.counters_of(status.node).is_estimate(replica),
-            )
-        })
+        .column("SIZE", "", |replica| marked(size(replica.bytes), replica.is_estimate))
         .column("REQ/S", "", |replica| replica.requests_per_s)
         .with(&status.replicas);
     env.print_above(&text, &listing)

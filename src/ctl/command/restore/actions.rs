@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use isx_client::{Client, ClientError, Delivery};
+use isx_protocol::ask;
 use isx_protocol::change::Cause;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof};
 use isx_protocol::history::json::name_of;
 use isx_protocol::key::Position;
 use isx_protocol::outcome::ALL_CHILDREN;
-use isx_protocol::request::{Condition, Request, Response, Write, Written};
+use isx_protocol::request::{Condition, Write, Written};
 use isx_protocol::schema::{ChangeKind, Document, Schema};
 use tokio::sync::OnceCell;
 
 use super::document::{Saved, change};
 use crate::error::CtlError;
-use crate::link::unexpected;
 use crate::render::text::counted;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -60,17 +60,15 @@ impl Actions<'_> {
             .flat_map(|schema| &schema.children)
         {
             // This pair exists while any message is outstanding, or has yet to be sent in a later page.
-            let request = Request::Activities {
-                service: service.to_owned(),
-                key: key.to_owned(),
-                with: Some(Position::new(&relation.service, ALL_CHILDREN)),
-                after: None,
-                limit: 1,
-            };
+            let request = ask::activities(
+                service,
+                key,
+                Some(Position::new(&relation.service, ALL_CHILDREN)),
+                None,
+                1,
+            );
             loop {
-                let Response::Activities(view) = self.client.request(request.clone()).await? else {
-                    return Err(unexpected());
-                };
+                let view = self.client.request(request.clone()).await?;
                 if view.pairs.is_empty() {
                     break;
                 }

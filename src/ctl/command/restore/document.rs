@@ -2,13 +2,13 @@
 use bytes::Bytes;
 
 use isx_client::ClientError;
+use isx_protocol::ask::{self, Ask};
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{InboxView, LIST_MAX, Origin};
 use isx_protocol::key::Position;
-use isx_protocol::level;
-use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, Condition, Request, Response, Write};
+use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, Condition, Write};
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::tentative::Stage;
 use isx_protocol::timer::{Schedule, reason_prefix};
@@ -20,7 +20,6 @@ use super::timers::{self, TimerCounts};
 use crate::backup::Link;
 use crate::error::CtlError;
 use crate::link::handlers::inbox;
-use crate::link::unexpected;
 use crate::render::text::now_ms;
 
 /// An entity as a backup or its history has it.
@@ -84,8 +83,6 @@ pub(super) struct Restorer<'a> {
     pub(super) acts_on_children: bool,
     /// The backup's time. Unit: ms since 1970.
     pub(super) cut_ms: u64,
-    /// The cluster's feature level.
-    pub(super) level: u32,
     /// False for a copy in another service, which gets only the timers that its own schema declares.
     pub(super) restores_timers: bool,
     pub(super) only_missing: bool,
@@ -93,7 +90,7 @@ pub(super) struct Restorer<'a> {
 }
 
 impl Restorer<'_> {
-    async fn ask(&self, request: Request) -> Result<Response, ClientError> {
+    async fn ask<T>(&self, request: Ask<T>) -> Result<T, ClientError> {
         self.link.client.request_within(request, self.link.patience).await
     }
 
@@ -130,15 +127,7 @@ impl Restorer<'_> {
         if !self.exists {
             return plain(Verdict::Missing, "");
         }
-        let Response::Entity(live) = self
-            .ask(Request::Get {
-                service: service.clone(),
-                key: key.clone(),
-            })
-            .await?
-        else {
-            return Err(unexpected());
-        };
+        let live = self.ask(ask::get(&service, &key)).await?;
         let current = live.as_ref().map(|live| live.document.clone());
         let (verdict, condition, detail) = match live {
             None => (Verdict::Missing, Condition::IfAbsent, String::new()),
@@ -174,10 +163,10 @@ impl Restorer<'_> {
         }
         let (parts, timers) = match self.restores_timers {
             true => match self.without_pending(&key, &saved.timers).await? {
-                Ok(saved) => timers::restore(&saved, &live.timers, self.schema, self.level),
+                Ok(saved) => timers::restore(&saved, &live.timers, self.schema),
                 Err(why) => return plain(Verdict::Reserved, why),
             },
-            false => timers::keep_fired(&saved.timers, self.schema, self.level),
+            false => timers::keep_fired(&saved.timers, self.schema),
         };
         let write = Write {
             service,
@@ -188,13 +177,13 @@ impl Restorer<'_> {
         };
         match self
             .ask(if self.is_plan {
-                Request::TryWrite(write)
+                ask::try_write(write)
             } else {
-                Request::Write(write)
+                ask::write(write, None)
             })
             .await
         {
-            Ok(Response::Written(written)) => {
+            Ok(isx_protocol::commit::Committed { written, .. }) => {
                 let attachment = match self.is_plan {
                     true => Attachment::Intact,
                     false => self.actions.finish_attaching(self.service, saved, &written).await?,
@@ -212,7 +201,6 @@ impl Restorer<'_> {
                     unsettled,
                 })
             }
-            Ok(_) => Err(unexpected()),
             Err(ClientError::Refused(error)) if error.code == Code::Exists && self.only_missing => {
                 plain(Verdict::Kept, "")
             }
@@ -237,19 +225,13 @@ impl Restorer<'_> {
             _ => None,
         };
         let mut saved = saved.to_vec();
-        if self.level < level::PARKED_REFUSALS || saved.iter().all(|named| overdue(named).is_none()) {
+        if saved.iter().all(|named| overdue(named).is_none()) {
             return Ok(Ok(saved));
         }
-        let request = Request::Activities {
-            service: self.service.to_owned(),
-            key: key.to_owned(),
-            with: Some(Position::new(self.service, key)),
-            after: None,
-            limit: ACTIVITY_ITEMS_MAX,
-        };
-        let Response::Activities(view) = self.ask(request).await? else {
-            return Err(unexpected());
-        };
+        let own = Some(Position::new(self.service, key));
+        let view = self
+            .ask(ask::activities(self.service, key, own, None, ACTIVITY_ITEMS_MAX))
+            .await?;
         // The view does not say whether an outstanding message is a timer's that was retried.
         if !view.messages.is_empty() {
             return Ok(Err("it has outstanding messages to itself"));
@@ -277,26 +259,14 @@ impl Restorer<'_> {
     async fn has_reservations(&self, key: &str) -> Result<bool, CtlError> {
         let from = Position::new(self.service, key);
         let held = self
-            .ask(Request::Ledger {
-                to: from.successor(),
-                from,
-                resume: Bytes::new(),
-                limit: 1,
-            })
+            .ask(ask::ledger(from.clone(), from.successor(), Bytes::new(), 1))
             .await?;
-        let requested = self
-            .ask(Request::Operations {
-                service: self.service.to_owned(),
-                key: key.to_owned(),
-            })
-            .await?;
-        let (Response::Ledger(held), Response::Operations(requested)) = (held, requested) else {
-            return Err(unexpected());
-        };
+        let requested = self.ask(ask::reservations(self.service, key, Vec::new())).await?;
         Ok(held.pools.iter().any(|pool| pool.open > 0)
             || requested
+                .items
                 .iter()
-                .any(|operation| !matches!(operation.stage, Stage::Ended(_))))
+                .any(|known| !matches!(known.operation.stage, Stage::Ended(_))))
     }
 }
 

@@ -247,12 +247,6 @@ impl Job<'_> {
         );
         bar.set_message(if is_plan { "comparing" } else { "restoring" });
         let (mut report, mut absent) = (Report::default(), self.selection.key.clone());
-        let level = self
-            .link
-            .client
-            .index_state(self.services.first().unwrap_or(&"none"))
-            .await?
-            .level;
         let names = self.target.services.iter().map(|service| &service.name);
         let schemas = BTreeMap::from_iter(names.filter_map(|name| Some((name.clone(), schema_of(self.target, name)?))));
         let actions = Actions {
@@ -283,7 +277,6 @@ impl Job<'_> {
                 acts_on_children: schema
                     .is_some_and(|schema| acted_on(schema).any(|child| self.services.contains(&child))),
                 cut_ms: self.manifest.cut_ms,
-                level,
                 restores_timers: service == shard.range.service(),
                 only_missing: self.selection.only_missing,
                 is_plan,

@@ -4,12 +4,10 @@ use serde_json::json;
 
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::error::Code;
-use isx_protocol::level;
 use isx_protocol::shard_map::{Membership, restored_copies};
 use isx_state::backup::Survey;
 use isx_state::backup::follow::standby;
 use isx_state::backup::manifest::{Manifest, Shard};
-use isx_state::backup::record::Record;
 use isx_state::backup::restore::{self, Restore};
 
 use super::remaining;
@@ -42,7 +40,6 @@ pub(super) async fn run(
             _ => error.into(),
         })?;
     repository.check_presence(manifest).await?;
-    check_level((link, target), (repository, manifest)).await?;
     // Reading the backup twice lengthens an outage, so it is done only if the restore replaces something of value.
     let is_unfinished = target
         .restore
@@ -113,33 +110,6 @@ pub(crate) fn remaining_steps(link: &Link, manifest: &Manifest) -> Vec<String> {
         manifest.catalog.ca.as_deref(),
         !manifest.catalog.node_keys.is_empty(),
     )
-}
-
-/// Refuses a backup that the cluster's feature level cannot store. The nodes would refuse it only after the restore has begun.
-async fn check_level(
-    (link, target): (&Link, &Survey),
-    (repository, manifest): (&Repository, &Manifest),
-) -> Result<(), CtlError> {
-    let Some(service) = target.catalog.services.first() else {
-        return Ok(());
-    };
-    let active = link.client.index_state(&service.name).await?.level;
-    // Below these levels, the first step of a restore is refused.
-    if !(level::BACKUPS..level::NEWEST).contains(&active) {
-        return Ok(());
-    }
-    let schemas = manifest.catalog.schemas.iter();
-    let mut needed = schemas.map(|record| record.schema.level()).fold(active, u32::max);
-    let mut chunks = stream::iter(&manifest.shards).flat_map(|shard| repository.records(shard));
-    while needed == active
-        && let Some(records) = chunks.try_next().await?
-    {
-        needed = records.iter().map(Record::level).fold(needed, u32::max);
-    }
-    if needed > active {
-        return Err(level::refusal(Code::ProtocolVersion, "this backup", needed).into());
-    }
-    Ok(())
 }
 
 pub(crate) fn replica_notes(link: &Link, manifest: &Manifest) -> Vec<String> {

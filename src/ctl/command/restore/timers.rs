@@ -1,7 +1,6 @@
 //! Gives an entity the timers that it had in a backup.
 use isx_protocol::commit::Commit;
 use isx_protocol::inbox::TimerView;
-use isx_protocol::level;
 use isx_protocol::schema::Schema;
 use isx_protocol::timer::{Schedule, Timer};
 use isx_state::entity::timers::schedule::{NamedTimer, Stage};
@@ -16,19 +15,14 @@ pub(crate) struct TimerCounts {
     pub(crate) overdue: u64,
     /// Timers that were set after the backup.
     pub(super) cancelled: u64,
-    /// Timers of the schema that had fired, and may fire again: under a new name and message, or below feature level 3.
+    /// Timers of the schema that had fired, and may fire again under a new name and message.
     pub(super) repeated: u64,
     /// Timers that a commit had set under a name that the schema has taken since.
     pub(super) displaced: u64,
 }
 
 /// The parts of a commit that turn the `live` timers into the `saved` ones.
-pub(crate) fn restore(
-    saved: &[NamedTimer],
-    live: &[TimerView],
-    schema: Option<&Schema>,
-    level: u32,
-) -> (Commit, TimerCounts) {
+pub(crate) fn restore(saved: &[NamedTimer], live: &[TimerView], schema: Option<&Schema>) -> (Commit, TimerCounts) {
     let (mut commit, mut counts, now_ms) = (Commit::new(), TimerCounts::default(), now_ms());
     let has_rule = |name: &str| schema.is_some_and(|schema| schema.timers().any(|rule| rule.timer.name == name));
     for name in live
@@ -59,27 +53,26 @@ pub(crate) fn restore(
         // The write itself sets the schema's timers, as if none had fired.
         match named.is_declared {
             // A node would respell or refuse a schedule that an earlier release took, if it were set as a new one.
-            false if is_cron && level >= level::ONE_GRAMMAR => commit = commit.restore_timer(timer, false),
+            false if is_cron => commit = commit.restore_timer(timer, false),
             false => commit = commit.set_timer(timer),
             true if is_cron => {}
-            true if level >= level::LASTING_TIMERS => {
+            true => {
                 let is_same = |rule: &Timer| {
                     rule.name == timer.name || (&rule.action, &rule.data) == (&timer.action, &timer.data)
                 };
                 counts.repeated += u64::from(has_new_rule && !rules().any(is_same));
                 commit = commit.restore_timer(timer, has_fired);
             }
-            true => counts.repeated += u64::from(has_fired),
         }
     }
     (commit, counts)
 }
 
 /// The parts of a commit that keep a schema's timers from firing again in a copy of an entity.
-pub(super) fn keep_fired(saved: &[NamedTimer], schema: Option<&Schema>, level: u32) -> (Commit, TimerCounts) {
+pub(super) fn keep_fired(saved: &[NamedTimer], schema: Option<&Schema>) -> (Commit, TimerCounts) {
     let has_rules = schema.is_some_and(|schema| schema.timers().next().is_some());
     let fired = (saved.iter()).filter(|named| has_rules && named.is_declared && named.stage == Stage::Fired);
-    restore(&Vec::from_iter(fired.cloned()), &[], schema, level)
+    restore(&Vec::from_iter(fired.cloned()), &[], schema)
 }
 
 impl TimerCounts {
@@ -105,7 +98,7 @@ impl TimerCounts {
             ),
             (
                 self.repeated,
-                "that had fired may fire again, because the schema has changed or the feature level is below 3",
+                "that had fired may fire again, because the schema has changed",
             ),
             (
                 self.displaced,
@@ -132,7 +125,7 @@ mod tests {
             stage: Stage::Due(1),
             is_declared: false,
         };
-        let (commit, counts) = restore(&[saved], &[], Some(&schema), level::NEWEST);
+        let (commit, counts) = restore(&[saved], &[], Some(&schema));
         assert!(commit.parts().is_empty());
         assert!(counts.text(0).starts_with("timers    1 left out"));
     }

@@ -17,9 +17,8 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::shell::command;
 use isx_client::{Client, ClientError, ListQuery};
+use isx_protocol::ask::{self, Ask};
 use isx_protocol::error::Code;
-use isx_protocol::id::RequestId;
-use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::schema::diff::Change;
 use isx_protocol::schema::rebuild::describe;
@@ -147,24 +146,17 @@ pub(super) async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     });
     // The directory cannot try the schema of a service that is yet to be created. The checks above have covered it.
     let is_tried = !args.dry_run || missing.is_empty();
-    let request = Request::SetSchemas {
-        schemas: schemas.collect(),
-        allow_breaking: args.allow_breaking,
-        because: args.because.clone(),
-        dry_run: args.dry_run,
-        id: RequestId::random(),
-    };
+    let request = ask::set_schemas(
+        schemas.collect(),
+        args.allow_breaking,
+        args.because.clone(),
+        args.dry_run,
+    );
     let done = match is_tried {
         true => set_schemas(&client, request).await,
-        false => Ok(Response::Schemas(Vec::new())),
+        false => Ok(Vec::new()),
     };
     let done = done.map_err(|error| unknown_service(error, &read))?;
-    let Response::Schemas(done) = done else {
-        return Err(CtlError::new(
-            exit::UNEXPECTED,
-            "a node gave an answer that does not fit the question",
-        ));
-    };
     let behind = if args.dry_run {
         0
     } else {
@@ -220,7 +212,7 @@ pub(super) async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
 
 /// Sends `Request::SetSchemas`. The directory refuses it if any schema changes between its check and its commit. That is no conflict
 /// with this change, whose own versions are checked again, so it is repeated.
-pub(crate) async fn set_schemas(client: &Client, request: Request) -> Result<Response, ClientError> {
+pub(crate) async fn set_schemas<T>(client: &Client, request: Ask<T>) -> Result<T, ClientError> {
     let began = Instant::now();
     loop {
         match client.request(request.clone()).await {
@@ -242,19 +234,9 @@ pub(crate) async fn apply_text(
     new: NewSchema,
     because: String,
 ) -> Result<(), CtlError> {
-    let (dry_run, id) = (env.global.dry_run, RequestId::random());
+    let dry_run = env.global.dry_run;
     let service = new.service.clone();
-    set_schemas(
-        client,
-        Request::SetSchemas {
-            schemas: vec![new],
-            allow_breaking: false,
-            because,
-            dry_run,
-            id,
-        },
-    )
-    .await?;
+    set_schemas(client, ask::set_schemas(vec![new], false, because, dry_run)).await?;
     match dry_run {
         true => Ok(()),
         false => all_judge_by_it(client, &service, env.global.timeout).await,

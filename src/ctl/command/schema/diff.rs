@@ -74,7 +74,7 @@ pub(super) fn difference_text(difference: &Difference) -> String {
         let remark = match &change.breaking {
             Some(why) => format!("   breaking: {why}"),
             None if *version > 0 && change.path.starts_with("timer.") && change.text == "new" => {
-                "   at feature level 3 also for existing entities; it fires at once where it is overdue, unless it is only renamed"
+                "   also for existing entities; it fires at once where it is overdue, unless it is only renamed"
                     .to_owned()
             }
             None => String::new(),

@@ -7,12 +7,11 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::shell::command;
 use isx_client::{Client, ListQuery};
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
-use isx_protocol::level;
 use isx_protocol::operator::Order;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::Request;
 use isx_protocol::schema::bundle::SchemaRecord;
-use isx_protocol::schema::rebuild::outdated_links;
 use isx_protocol::schema::{Schema, index};
 
 /// Waits until all shards judge by the new schemas, or the time limit; gives the number of those that do not.
@@ -60,7 +59,13 @@ pub(crate) async fn note_built(client: &Client, index: &str) -> Result<(), CtlEr
     if client.is_unbuilt(index).await? {
         let (index, id) = (index.to_owned(), RequestId::random());
         let order = Order::IndexBuilt { index };
-        client.request(Request::Order { order, id }).await?;
+        client
+            .request(Request::Order {
+                order,
+                id,
+                dry_run: false,
+            })
+            .await?;
     }
     Ok(())
 }
@@ -78,9 +83,6 @@ pub(crate) async fn until_rebuilt(client: &Client, service: &str, limit: Duratio
     let deadline = Instant::now() + limit;
     loop {
         let state = client.index_state(service).await?;
-        if state.level < level::QUERIES {
-            return Ok(Vec::new());
-        }
         if state.unbuilt.is_empty() && all_see_it_built(client, service).await || Instant::now() >= deadline {
             return Ok(state.unbuilt);
         }
@@ -96,8 +98,8 @@ async fn all_see_it_built(client: &Client, service: &str) -> bool {
         .iter()
         .filter(|node| node.membership.is_member())
     {
-        let answer = tokio::time::timeout(isx_client::SILENT_AFTER, client.ask(node.id, Request::Map)).await;
-        if let Ok(Ok(Response::Map(map))) = answer
+        let answer = tokio::time::timeout(isx_client::SILENT_AFTER, client.ask(node.id, ask::map())).await;
+        if let Ok(Ok(map)) = answer
             && map
                 .policy
                 .unbuilt
@@ -124,25 +126,13 @@ pub(super) async fn left_to_do(
     };
     let (old, new) = (before.map(names).unwrap_or_default(), names(after));
     let unwanted = old.difference(&new);
-    let mut commands: Vec<String> = unwanted.map(|name| command!("isxctl index drop {}", name)).collect();
+    let commands: Vec<String> = unwanted.map(|name| command!("isxctl index drop {}", name)).collect();
     let query = ListQuery {
         service: after.service.clone(),
         limit: 1,
         ..ListQuery::default()
     };
     let state = client.index_state(&after.service).await?;
-    if state.level < level::QUERIES && before.is_some() && !outdated_links(before, after).is_empty() {
-        commands.push(command!(
-            "isxctl upgrade finalize      rebuilds the aggregates and links of {}",
-            after.service
-        ));
-    }
-    if state.level < level::LASTING_TIMERS && before.is_some_and(|before| !before.timers().eq(after.timers())) {
-        commands.push(command!(
-            "isxctl upgrade finalize      a timer that changes before this reaches an existing entity of {} only at its next write, and may fire again",
-            after.service
-        ));
-    }
     let missing: Vec<&String> = new
         .iter()
         .filter(|name| state.unbuilt.contains(name) || !old.contains(*name))
@@ -151,8 +141,6 @@ pub(super) async fn left_to_do(
     for name in missing {
         if is_built {
             note_built(client, name).await?;
-        } else if state.level < level::QUERIES {
-            commands.push(command!("isxctl index rebuild {}", name));
         }
     }
     Ok(commands)

@@ -21,7 +21,7 @@ use crate::exit;
 use crate::render::table::Listing;
 use crate::render::text::timestamp;
 use isx_client::Client;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
 use isx_protocol::schema::bundle::SchemaRecord;
 
 /// Verbs on schemas.
@@ -108,16 +108,7 @@ pub(crate) async fn run(env: &Environment, command: SchemaCommand) -> Ended {
 
 /// The newest schemas, or all versions of one service's.
 pub(crate) async fn records(client: &Client, service: Option<&str>) -> Result<Vec<SchemaRecord>, CtlError> {
-    let request = Request::ShowSchemas {
-        service: service.map(str::to_owned),
-    };
-    match client.request(request).await? {
-        Response::Schemas(records) => Ok(records),
-        _ => Err(CtlError::new(
-            exit::UNEXPECTED,
-            "a node gave an answer that does not fit the question",
-        )),
-    }
+    Ok(client.request(ask::schemas(service)).await?)
 }
 
 /// How many documents, inboxes and entities' timers are tested by default.

@@ -15,7 +15,7 @@ use isx_client::{Client, ClientError};
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, base32};
 use isx_protocol::key::{KeyOrder, Position, even_hashes};
-use isx_protocol::request::Request;
+use isx_protocol::request::{ListContent, Request};
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::shard_map::ShardSizes;
 
@@ -158,7 +158,7 @@ async fn wait(client: &Client, name: &str, cuts: &[Position], limit: Duration) -
             from: start.clone(),
             to: Position::end_of(name),
             limit: 1,
-            documents: false,
+            content: ListContent::Keys,
         };
         loop {
             match client.request(request.clone()).await {

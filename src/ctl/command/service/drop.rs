@@ -15,14 +15,12 @@ use crate::render::text::{counted, named, now_ms};
 use crate::screen::waiting;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::activity::{ActivityFilter, ActivityItem};
-use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::request::Request;
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::schema::index;
 use isx_protocol::shard_map::{MapView, ServiceInfo};
-use isx_protocol::trial::ShardTrial;
 
 /// The messages of deleted entities have this long to arrive, and their sessions to end, unless `--timeout` is longer.
 const DRAINS_WITHIN: Duration = Duration::from_secs(120);
@@ -247,13 +245,7 @@ async fn clear_schema(client: &Client, name: &str, dry_run: bool) -> Result<(), 
     }];
     crate::command::schema::set_schemas(
         client,
-        Request::SetSchemas {
-            schemas,
-            allow_breaking: true,
-            because: "service drop --with-data".to_owned(),
-            dry_run,
-            id: RequestId::random(),
-        },
+        isx_protocol::ask::set_schemas(schemas, true, "service drop --with-data".to_owned(), dry_run),
     )
     .await?;
     Ok(())
@@ -262,16 +254,7 @@ async fn clear_schema(client: &Client, name: &str, dry_run: bool) -> Result<(), 
 /// The directory sees only live entities. A shard also refuses for what deleted ones have left behind.
 async fn try_closing(client: &Client, map: &MapView, name: &str) -> Result<(), CtlError> {
     for shard in map.shards.iter().filter(|shard| shard.range.service() == name) {
-        match client
-            .request(Request::TryShard {
-                shard: shard.id,
-                trial: ShardTrial::Close,
-            })
-            .await
-        {
-            Err(error) if error.wire().is_some_and(|error| error.code == Code::ProtocolVersion) => break,
-            result => result?,
-        };
+        client.request(Request::TryClose { shard: shard.id }).await?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::exit;
 use crate::render::shell::command;
 use crate::render::text::{size, timestamp};
 use isx_client::{Client, ClientError};
+use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::history::wire::HistorySearch;
 use isx_protocol::id::RequestId;
@@ -93,6 +94,7 @@ impl HistoryChange {
         (self.old != self.new).then(|| Request::Order {
             order: Order::SetQuota(QuotaChange::History { service, limit }),
             id: RequestId::random(),
+            dry_run: false,
         })
     }
 
@@ -140,8 +142,8 @@ async fn have_stopped(client: &Client, ranges: &mut Vec<KeyRange>) -> Result<boo
             user: None,
             cascades: false,
         };
-        match client.request_history(Request::SearchHistory(Box::new(search))).await {
-            Err(ClientError::Refused(error)) if matches!(error.code, Code::NotRetained | Code::ProtocolVersion) => {
+        match client.request(ask::search_history(search)).await {
+            Err(ClientError::Refused(error)) if error.code == Code::NotRetained => {
                 ranges.pop();
             }
             other => return Ok(other.map(|_| false)?),

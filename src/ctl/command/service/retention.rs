@@ -3,12 +3,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::error::CtlError;
-use crate::exit;
 use isx_client::Client;
-use isx_protocol::error::Code;
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
-use isx_protocol::operator::{Order, Question, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::operator::Order;
+use isx_protocol::request::Request;
 use isx_protocol::units::{RETENTION, millis, span_text};
 
 /// How long a deleted entity is kept; `None` is for ever. Unit: ms.
@@ -35,15 +34,7 @@ impl fmt::Display for ReclaimAfter {
 
 impl ReclaimAfter {
     pub(super) async fn of(client: &Client, service: &str) -> Result<Self, CtlError> {
-        match client.request(Request::Question(Question::Retention)).await {
-            Ok(Response::Told(ref told)) if let Told::Retention(all) = &**told => Ok(Self(all.of(service))),
-            Ok(_) => Err(CtlError::new(
-                exit::UNEXPECTED,
-                "unexpected answer to a request for retention times",
-            )),
-            Err(error) if error.wire().is_some_and(|error| error.code == Code::ProtocolVersion) => Ok(Self(None)),
-            Err(error) => Err(error.into()),
-        }
+        Ok(Self(client.request(ask::retention()).await?.of(service)))
     }
 
     pub(super) fn request(self, service: &str) -> Request {
@@ -53,6 +44,7 @@ impl ReclaimAfter {
                 after_ms: self.0,
             },
             id: RequestId::random(),
+            dry_run: false,
         }
     }
 }

@@ -113,6 +113,7 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         replicas,
         sizes,
         id: RequestId::random(),
+        dry_run: false,
     };
     // All of it is tried before the operator is asked.
     ask(&client, request.clone()).await?;
@@ -185,7 +186,16 @@ async fn cancel_overridden(env: &Environment, client: &Client, name: &str, repli
         if matches!(&shown.op.goal, Goal::SetReplicas { of: Scope::Service(service), replicas: wanted } if service == name && *wanted != Some(replicas))
         {
             let (op, action, id) = (shown.op.id, OpAction::Cancel, RequestId::random());
-            ask(client, Request::ControlOp { op, action, id }).await?;
+            ask(
+                client,
+                Request::ControlOp {
+                    op,
+                    action,
+                    id,
+                    dry_run: false,
+                },
+            )
+            .await?;
             env.say(&format!("note: cancelled {op} ({})", shown.op.goal));
         }
     }

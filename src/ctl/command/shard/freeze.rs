@@ -9,8 +9,8 @@ use crate::exit;
 use crate::link::{Cluster, find_shard};
 use crate::render::shell::command;
 use crate::render::text::{span as span_text, timestamp};
-use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::ask;
+use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::units::millis;
 
@@ -79,12 +79,5 @@ fn told(before: &ShardDescriptor, is_frozen: bool, dry_run: bool) -> String {
 
 async fn ask(env: &Environment, shard: ShardId, for_ms: u64) -> Result<Box<ShardDescriptor>, CtlError> {
     let client = env.connect().await?;
-    let id = RequestId::random();
-    match client.request(Request::HoldShard { shard, for_ms, id }).await? {
-        Response::Shard(shard) => Ok(shard),
-        _ => {
-            let text = format!("{shard} was asked about its freeze and answered something else");
-            Err(CtlError::new(exit::UNEXPECTED, text))
-        }
-    }
+    Ok(client.request(ask::freeze(shard, for_ms)).await?)
 }

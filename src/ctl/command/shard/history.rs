@@ -2,23 +2,16 @@
 use serde_json::json;
 
 use crate::environment::{Ended, Environment};
-use crate::link::{ask, unexpected};
 use crate::render::table::Listing;
 use crate::render::text::{dash, timestamp};
+use isx_protocol::ask;
 use isx_protocol::id::ShardId;
-use isx_protocol::operator::{Question, ShardEvent, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::operator::ShardEvent;
 
 pub(crate) async fn history(env: &Environment, shard: ShardId) -> Ended {
     let client = env.connect().await?;
-    let answer = ask(&client, Request::Question(Question::ShardHistory(shard))).await?;
+    let (events, is_whole) = client.request(ask::shard_history(shard)).await?;
     client.close().await;
-    let Response::Told(told) = answer else {
-        return Err(unexpected());
-    };
-    let Told::ShardHistory { events, is_whole } = *told else {
-        return Err(unexpected());
-    };
     let shown = |text: &str| (dash(&text.escape_debug().to_string()), text.to_owned());
     let mut listing = Listing::new("isx.shard.history/1")
         .kept(&["WHAT"])

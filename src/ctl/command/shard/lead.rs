@@ -9,11 +9,12 @@ use crate::exit;
 use crate::link::why;
 use crate::render::shell::command;
 use crate::render::text::{now_ms, timestamp};
+use isx_protocol::ask;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::op::Intent;
 use isx_protocol::operator;
 use isx_protocol::operator::{MarkChange, Order};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::Request;
 
 /// A leader abandons a handover if the target does not catch up within an election timeout.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(2);
@@ -23,7 +24,13 @@ pub(crate) async fn unpin(env: &Environment, shard: ShardId) -> Ended {
     let change = MarkChange::Unpin;
     let order = Order::Mark { shard, change };
     let id = RequestId::random();
-    client.request(Request::Order { order, id }).await?;
+    client
+        .request(Request::Order {
+            order,
+            id,
+            dry_run: false,
+        })
+        .await?;
     let document =
         json!({"schema": "isx.shard.lead/1", "shard": shard.to_string(), "leader": null, "pinnedUntil": null});
     env.print_either(&document, &format!("{shard} is pinned to no node\n"))
@@ -56,9 +63,19 @@ pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Optio
         let change = MarkChange::Pin(operator::Pin { node, until_ms });
         let order = Order::Mark { shard, change };
         let id = RequestId::random();
-        client.request(Request::Order { order, id }).await?;
+        client
+            .request(Request::Order {
+                order,
+                id,
+                dry_run: false,
+            })
+            .await?;
     }
-    let transfer = Request::TransferLeader { shard, to: node.id };
+    let transfer = Request::TransferLeader {
+        shard,
+        to: node.id,
+        dry_run: false,
+    };
     client
         .request(transfer.clone())
         .await
@@ -90,7 +107,7 @@ pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Optio
     // Asked is not done: wait until the node itself says that it leads.
     let (deadline, mut asked) = (Instant::now() + env.global.timeout, Instant::now());
     loop {
-        if let Ok(Response::Status(status)) = client.ask(node.id, Request::Status).await {
+        if let Ok(status) = client.ask(node.id, ask::status()).await {
             let leads = |replica: &&isx_protocol::request::ReplicaStatus| {
                 replica.shard.id == shard && replica.state == "leader"
             };

@@ -204,6 +204,16 @@ async fn skip_entry(env: &Environment, entry: SkippedEntry) -> Ended {
     let order = Order::SkipEntry(entry);
     let id = RequestId::random();
     let what = format!("leave entry {index} of term {term} out of {shard} for good");
-    change(env, &client, Request::Order { order, id }, &what).await?;
+    change(
+        env,
+        &client,
+        Request::Order {
+            order,
+            id,
+            dry_run: false,
+        },
+        &what,
+    )
+    .await?;
     env.print(&format!("{shard} skips entry {index}\n"))
 }

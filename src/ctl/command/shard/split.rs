@@ -9,7 +9,7 @@ use crate::command::shard::view::bounds;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::files::{TEXT_BYTES_MAX, read_text};
-use crate::link::{Cluster, ask, unexpected};
+use crate::link::{Cluster, ask};
 use crate::operation::begin::{Begun, begin};
 use crate::operation::run_begun;
 use crate::operation::start::{Begin, OpStart};
@@ -20,13 +20,14 @@ use crate::render::shell::quote;
 use crate::render::text::{now_ms, size};
 use crate::{args, exit};
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
 use isx_protocol::key::{KeyOrder, KeyRange};
 use isx_protocol::op::CUTS_MAX;
 use isx_protocol::op::Goal;
 use isx_protocol::operator::{MarkChange, Order};
-use isx_protocol::request::{LIST_ITEMS_MAX, Request, Response};
+use isx_protocol::request::{LIST_ITEMS_MAX, ListContent, Request};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::units::MARK;
 
@@ -218,7 +219,15 @@ pub(crate) async fn split(env: &Environment, args: SplitArgs) -> Ended {
             let change = MarkChange::Sticky(now_ms() + sticky.as_millis() as u64);
             let order = Order::Mark { shard: part.id, change };
             let id = RequestId::random();
-            ask(&client, Request::Order { order, id }).await?;
+            ask(
+                &client,
+                Request::Order {
+                    order,
+                    id,
+                    dry_run: false,
+                },
+            )
+            .await?;
         }
     }
     if env.wants_document() {
@@ -350,15 +359,9 @@ fn parts(shard: &ShardDescriptor, cuts: &[String]) -> Result<Vec<KeyRange>, CtlE
 async fn contents(client: &Client, range: &KeyRange) -> Result<Contents, CtlError> {
     let (mut contents, mut next) = (Contents::default(), Some(range.start.clone()));
     while let Some(from) = next.take_if(|from| *from < range.end) {
-        let request = Request::List {
-            from,
-            to: range.end.clone(),
-            limit: LIST_ITEMS_MAX,
-            documents: false,
-        };
-        let Response::Listed { items, next: behind } = client.request(request).await? else {
-            return Err(unexpected());
-        };
+        let (items, behind) = client
+            .request(ask::list(from, range.end.clone(), LIST_ITEMS_MAX, ListContent::Keys))
+            .await?;
         for item in items {
             let bytes = item.key.len() as u64 + u64::from(item.bytes);
             contents.add(range.order().cut_before(&item.key), bytes);
@@ -369,10 +372,7 @@ async fn contents(client: &Client, range: &KeyRange) -> Result<Contents, CtlErro
 }
 
 async fn samples(client: &Client, shard: ShardId) -> Result<Vec<String>, CtlError> {
-    match ask(client, Request::Samples { shard }).await? {
-        Response::Samples(keys) => Ok(keys),
-        _ => Err(unexpected()),
-    }
+    Ok(client.request(ask::samples(shard)).await?)
 }
 
 /// What would be done.

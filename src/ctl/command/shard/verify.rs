@@ -2,14 +2,13 @@
 use serde_json::{Value, json};
 
 use crate::environment::{Ended, Environment};
-use crate::error::CtlError;
 use crate::exit;
 use crate::link::Cluster;
 use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text::size;
+use isx_protocol::ask;
 use isx_protocol::id::{ReplicaId, ShardId};
-use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ReplicaRole;
 use isx_protocol::verify::{CopyState, Verified, VerifiedCopy};
 
@@ -17,13 +16,7 @@ pub(crate) async fn verify(env: &Environment, shard: ShardId) -> Ended {
     let cluster = Cluster::ask(env).await?;
     crate::link::find_shard(&cluster, shard)?;
     let client = env.connect().await?;
-    let mut verified = match client.request(Request::VerifyShard { shard }).await? {
-        Response::Verified(verified) => *verified,
-        _ => {
-            let text = format!("{shard} was asked to compare its copies and answered something else");
-            return Err(CtlError::new(exit::UNEXPECTED, text));
-        }
-    };
+    let mut verified = client.request(ask::verify(shard)).await?;
     add_known_damage(&cluster, &mut verified);
     let wanted = replicas_wanted(&cluster, shard);
     let result = result_of(&verified, wanted);

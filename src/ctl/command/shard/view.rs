@@ -128,7 +128,7 @@ fn listing(cluster: &Cluster) -> Listing<'_, ShardHealth<'_>> {
             let lane = |node| {
                 let held = &cluster.answered.get(&node)?.replicas;
                 let found = held.binary_search_by_key(&health.shard.id, |replica| replica.shard.id);
-                found.is_ok().then(|| cluster.counters_of(node).lane(health.shard.id))
+                Some(held[found.ok()?].lane)
             };
             let lanes = Vec::from_iter(health.shard.replicas.iter().map(|replica| lane(replica.node)));
             let texts = lanes

@@ -16,7 +16,7 @@ use crate::args::size_within;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::render::json::{both_spellings, named};
+use crate::render::json::named;
 use crate::render::text;
 use crate::render::text::size;
 use isx_placement::apply::Applier;
@@ -82,12 +82,6 @@ pub struct MadeUp {
     /// Size of each disk
     #[arg(long, default_value = "1TiB", value_name = "SIZE", value_parser = size_within(1 << 30..=1 << 50))]
     pub disk_size: u64,
-    /// Accepted for compatibility: --shard-size in MiB
-    #[arg(long, hide = true, conflicts_with = "shard_size", value_parser = clap::value_parser!(u64).range(1..=65_536))]
-    pub shard_mib: Option<u64>,
-    /// Accepted for compatibility: --disk-size in GiB
-    #[arg(long, hide = true, conflicts_with = "disk_size", value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
-    pub disk_gib: Option<u64>,
     /// Mean requests per second per shard
     #[arg(long, default_value_t = 20, value_name = "PER_S", value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     pub shard_load: u64,
@@ -219,8 +213,8 @@ fn make_up(args: &mut SimulateArgs, made_up: &MadeUp) -> Result<(Now, ClusterVie
         shards: made_up.shards,
         replicas: made_up.replicas,
         rule_zones: made_up.rule_zones,
-        shard_bytes: made_up.shard_mib.map_or(made_up.shard_size, |mib| mib << 20),
-        disk_bytes: made_up.disk_gib.map_or(made_up.disk_size, |gib| gib << 30),
+        shard_bytes: made_up.shard_size,
+        disk_bytes: made_up.disk_size,
         shard_load: made_up.shard_load,
         seed: made_up.seed,
     };
@@ -535,14 +529,14 @@ fn document(args: &SimulateArgs, answer: &Answer) -> Value {
         "seed": args.made_up.as_ref().map(|made_up| made_up.seed),
         "happens": happenings(args),
         "planMs": answer.took.as_millis() as u64, "peakMemoryBytes": peak_memory(),
-        "before": both_spellings(&plan.before), "after": both_spellings(&plan.after),
-        "toleranceNow": named(&answer.now.tolerance), "toleranceBefore": both_spellings(&plan.tolerance_before),
-        "toleranceLowest": both_spellings(&plan.tolerance_lowest),
-        "toleranceAfter": both_spellings(&plan.tolerance_after),
+        "before": named(&plan.before), "after": named(&plan.after),
+        "toleranceNow": named(&answer.now.tolerance), "toleranceBefore": named(&plan.tolerance_before),
+        "toleranceLowest": named(&plan.tolerance_lowest),
+        "toleranceAfter": named(&plan.tolerance_after),
         "steps": plan.steps.len(), "stepsByReason": counts,
-        "firstSteps": both_spellings(&&plan.steps[..args.steps.min(plan.steps.len())]),
+        "firstSteps": named(&&plan.steps[..args.steps.min(plan.steps.len())]),
         "bytes": plan.bytes, "timeMs": {"from": plan.time_ms.0, "to": plan.time_ms.1, "pace": args.pace},
-        "fullestDisk": both_spellings(&fullest), "rules": rules, "notes": plan.notes, "refusals": both_spellings(&plan.refusals), "next": next,
+        "fullestDisk": named(&fullest), "rules": rules, "notes": plan.notes, "refusals": named(&plan.refusals), "next": next,
     })
 }
 

@@ -6,10 +6,9 @@ use crate::error::CtlError;
 use crate::link::access::nodes_behind;
 use crate::link::unexpected;
 use isx_client::Client;
-use isx_protocol::id::RequestId;
+use isx_protocol::ask;
 use isx_protocol::message::Role;
-use isx_protocol::operator::{Order, Question, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::operator::Order;
 use isx_protocol::token::{HttpToken, TokenId};
 use isx_security::token::{new_token, token_hash};
 
@@ -36,8 +35,8 @@ pub(super) async fn create(
             ttl_s,
         },
     };
-    let id = RequestId::random();
-    let (id, token) = ask(client, Request::Order { order, id })
+    let (id, token) = client
+        .request(ask::create_http_token(order))
         .await?
         .pop()
         .ok_or_else(unexpected)?;
@@ -46,16 +45,7 @@ pub(super) async fn create(
 }
 
 pub(super) async fn list(client: &Client) -> Result<Vec<(TokenId, HttpToken)>, CtlError> {
-    ask(client, Request::Question(Question::HttpTokens)).await
-}
-
-async fn ask(client: &Client, request: Request) -> Result<Vec<(TokenId, HttpToken)>, CtlError> {
-    if let Response::Told(told) = client.request(request).await?
-        && let Told::HttpTokens(tokens) = *told
-    {
-        return Ok(tokens);
-    }
-    Err(unexpected())
+    Ok(client.request(ask::http_tokens()).await?)
 }
 
 /// Waits until each node knows whether the token is valid, and names those that do not.

@@ -9,12 +9,12 @@ use crate::exit;
 use crate::render::shell::command;
 use crate::render::text::span;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::NodeId;
-use isx_protocol::id::RequestId;
 use isx_protocol::member::GIVEN_UP_STORE;
-use isx_protocol::operator::{Order, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::operator::Order;
+use isx_protocol::request::Request;
 use isx_protocol::shard_map::Membership;
 use isx_protocol::token::{Allowed, NewToken, TokenId, TokenView};
 use isx_security::bundle::authorities;
@@ -59,14 +59,7 @@ pub(crate) async fn join_line(
         Some(old) => Order::CreateReplacementToken { old, token: new },
         None => Order::CreateToken(new),
     };
-    let id = RequestId::random();
-    let answer = client.request(Request::Order { order, id }).await?;
-    let Response::Told(told) = answer else {
-        return Err(unexpected());
-    };
-    let Told::Tokens(tokens) = *told else {
-        return Err(unexpected());
-    };
+    let tokens = client.request(ask::create_join_token(order)).await?;
     let token = tokens.into_iter().next().ok_or_else(unexpected)?;
     let mut nodes = client.cached_map().nodes;
     // One that joins has never been heard where it says that it is.

@@ -17,14 +17,15 @@ use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text::timestamp;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::RequestId;
 use isx_protocol::message::Role;
-use isx_protocol::operator::{Order, Question, Told};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::operator::Order;
+use isx_protocol::request::Request;
 use isx_protocol::token::{Allowed, HttpToken, TokenId, TokenView};
 use isx_protocol::units::TOKEN_TTL;
 use isx_security::ca::write_key;
-use line::{authority, join_line, say_how, unexpected, unread};
+use line::{authority, join_line, say_how, unread};
 
 /// Verbs on tokens.
 #[derive(Debug, Clone, Subcommand)]
@@ -264,7 +265,13 @@ async fn revoke(env: &Environment, token: TokenId) -> Ended {
         return Err(CtlError::new(exit::NOT_FOUND, text).next("isxctl token list"));
     }
     let (order, id) = (Order::RevokeToken(token), RequestId::random());
-    client.request(Request::Order { order, id }).await?;
+    client
+        .request(Request::Order {
+            order,
+            id,
+            dry_run: false,
+        })
+        .await?;
     if is_http {
         http::wait_for_nodes(env, &client, token, false).await;
         return env.print(&format!("{token} is revoked\n"));
@@ -275,11 +282,5 @@ async fn revoke(env: &Environment, token: TokenId) -> Ended {
 }
 
 pub(crate) async fn tokens(client: &Client) -> Result<Vec<TokenView>, CtlError> {
-    match client.request(Request::Question(Question::Tokens)).await? {
-        Response::Told(told) => match *told {
-            Told::Tokens(tokens) => Ok(tokens),
-            _ => Err(unexpected()),
-        },
-        _ => Err(unexpected()),
-    }
+    Ok(client.request(ask::join_tokens()).await?)
 }

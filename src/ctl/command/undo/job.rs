@@ -10,14 +10,14 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::OnceCell;
 
 use isx_client::{Client, ClientError, TimelineQuery};
+use isx_protocol::ask;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, Proof};
 use isx_protocol::history::At;
 use isx_protocol::history::json::name_of;
-use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch, Removed};
+use isx_protocol::history::wire::{HistorySearch, Removed};
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::level;
-use isx_protocol::request::{Change, Condition, Request, Response, Write, Written};
+use isx_protocol::request::{Change, Condition, Write, Written};
 use isx_protocol::schema::Schema;
 use isx_protocol::timer::Timer;
 use isx_protocol::units::instant_text;
@@ -77,9 +77,7 @@ pub(super) struct Candidates {
 
 impl<'a> Job<'a> {
     pub(super) async fn new(env: &'a Environment, client: &'a Client, revert: Option<bool>) -> Result<Self, CtlError> {
-        let Response::Schemas(records) = client.request(Request::ShowSchemas { service: None }).await? else {
-            return Err(unexpected());
-        };
+        let records = client.request(ask::schemas(None)).await?;
         let parsed = records.iter().filter_map(|record| record.schema.parse().ok());
         Ok(Self {
             env,
@@ -124,10 +122,7 @@ impl<'a> Job<'a> {
                     .get(service)
                     .is_some_and(|schema| !schema.parents.is_empty()),
             };
-            let request = Request::SearchHistory(Box::new(search));
-            let HistoryResponse::Found(page) = self.client.request_history(request).await? else {
-                return Err(unexpected());
-            };
+            let page = self.client.request(ask::search_history(search)).await?;
             if page.reaches_ms > since_ms {
                 let (since, reach) = (instant_text(since_ms), instant_text(page.reaches_ms));
                 let text = format!("the history of {service} reaches back to {reach}, and not to {since}");
@@ -458,7 +453,7 @@ impl<'a> Job<'a> {
             let is_needed = |own: &Timer| is_set_anew(own) && !finding.fired.contains(own);
             !(*is_declared && has_rule(timer)) || wanted.iter().find(is_alike).is_some_and(is_needed)
         });
-        let (parts, counts) = timers::restore(&saved.timers, &[], schema, level::HISTORY);
+        let (parts, counts) = timers::restore(&saved.timers, &[], schema);
         if counts.overdue > 0
             && !finding.sent.is_empty()
             && schema.is_some_and(|schema| acted_on(schema).next().is_some())
@@ -479,11 +474,7 @@ impl<'a> Job<'a> {
         if finding.cleared.timers.delete == Some(version) {
             let mut saved = timers_of(&removed)?;
             saved.retain(|named| !named.is_declared && named.stage != Stage::Fired);
-            if !timers::restore(&saved, &[], schema, level::HISTORY)
-                .0
-                .parts()
-                .is_empty()
-            {
+            if !timers::restore(&saved, &[], schema).0.parts().is_empty() {
                 return Ok(true);
             }
         }
@@ -497,11 +488,7 @@ impl<'a> Job<'a> {
     }
 
     async fn removed(&self, service: &str, key: &str, version: u64) -> Result<Removed, CtlError> {
-        let query = HistoryQuery::Removed { version };
-        match self.client.query_history(service, key, query).await? {
-            HistoryResponse::Removed(removed) => Ok(removed),
-            _ => Err(unexpected()),
-        }
+        Ok(self.client.request(ask::removed(service, key, version)).await?)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::exit;
 use crate::link::{Cluster, ask};
 use crate::render::text::counted;
 use isx_protocol::id::RequestId;
-use isx_protocol::level::{NEWEST, NodeLevels};
+use isx_protocol::level::NEWEST;
 use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
 
@@ -44,6 +44,7 @@ pub(super) async fn run(env: &Environment, limit: Duration) -> Ended {
                 Request::Order {
                     order,
                     id: RequestId::random(),
+                    dry_run: false,
                 },
             )
             .await?;
@@ -69,7 +70,7 @@ fn is_recorded(cluster: &Cluster) -> bool {
 /// The directory checks the same, but an older one cannot decode the order.
 pub(super) fn check(cluster: &Cluster) -> Result<(), CtlError> {
     let skewed = cluster.answered.iter().filter_map(|(&node, status)| {
-        let (advice, next) = match NodeLevels::of(status).supported.cmp(&NEWEST) {
+        let (advice, next) = match status.levels.supported.cmp(&NEWEST) {
             Ordering::Less => ("upgrade it first", "isxctl upgrade plan"),
             Ordering::Equal => return None,
             Ordering::Greater => ("use that release's isxctl", "isxctl version --all"),
@@ -96,7 +97,7 @@ pub(super) fn check(cluster: &Cluster) -> Result<(), CtlError> {
 /// What is left to do on the nodes that answer. The others follow from their logs.
 fn obstacle(cluster: &Cluster) -> Option<String> {
     cluster.answered.iter().find_map(|(&node, status)| {
-        let (name, levels) = (cluster.node_name(node), NodeLevels::of(status));
+        let (name, levels) = (cluster.node_name(node), status.levels);
         if levels.fenced.min(levels.active) < NEWEST {
             return Some(format!("{name} has not reached feature level {NEWEST}"));
         }

@@ -14,7 +14,7 @@ use crate::render::table::Listing;
 use crate::{exit, operation};
 use isx_client::Client;
 use isx_protocol::id::NodeId;
-use isx_protocol::level::{NEWEST, NodeLevels};
+use isx_protocol::level::NEWEST;
 use isx_protocol::op::Goal;
 use isx_protocol::shard_map::{NodeInfo, ShardDescriptor};
 
@@ -189,7 +189,7 @@ fn depends_on(shard: &ShardDescriptor, node: NodeId) -> bool {
 
 fn check_target(cluster: &Cluster, target: Version, is_explicit: bool) -> Result<(), CtlError> {
     for (&node, status) in &cluster.answered {
-        let (name, levels) = (cluster.node_name(node), NodeLevels::of(status));
+        let (name, levels) = (cluster.node_name(node), status.levels);
         let required = levels.fenced.max(levels.active);
         let message = if required > NEWEST || !is_explicit && Version::of(status) > Some(target) {
             format!(

@@ -304,6 +304,7 @@ impl Rollout<'_> {
                     node: node.id,
                     change: NodeChange::Undrain,
                     id: RequestId::random(),
+                    dry_run: false,
                 };
                 ask(self.client, request).await?;
             }

@@ -5,7 +5,6 @@ use super::version::Version;
 use crate::environment::{Ended, Environment};
 use crate::link::{Cluster, membership};
 use crate::render::table::Listing;
-use isx_protocol::level::NodeLevels;
 use isx_protocol::op::Intent;
 use isx_protocol::shard_map::NodeInfo;
 
@@ -71,7 +70,7 @@ pub(super) async fn run(env: &Environment) -> Ended {
 }
 
 pub(super) fn print(env: &Environment, cluster: &Cluster) -> Ended {
-    let levels = |node: &NodeInfo| cluster.answered.get(&node.id).map(NodeLevels::of);
+    let levels = |node: &NodeInfo| cluster.answered.get(&node.id).map(|status| status.levels);
     let mut listing = Listing::new("isx.upgrade.status/1")
         .column("NODE", "node", |node: &NodeInfo| node.name.clone())
         .column("MEMBERSHIP", "membership", |node| membership(cluster, node))

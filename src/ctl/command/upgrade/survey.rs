@@ -8,9 +8,10 @@ use crate::exit;
 use crate::link::{Cluster, ask, unexpected};
 use crate::operation::watch::ops;
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Intent, NodeChange, Op};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::Request;
 
 pub(super) struct Survey {
     pub(super) cluster: Cluster,
@@ -35,9 +36,7 @@ impl Survey {
             return Err(CtlError::new(exit::UNREACHABLE, "the directory has no leader").next("isxctl status"));
         };
         // The map of another node may lack the latest drain.
-        let Response::Map(map) = client.ask(leader, Request::Map).await? else {
-            return Err(unexpected());
-        };
+        let map = client.ask(leader, ask::map()).await?;
         for latest in map.nodes {
             if let Some(node) = cluster.nodes.iter_mut().find(|node| node.id == latest.id) {
                 *node = latest;
@@ -73,6 +72,7 @@ pub(super) async fn check_access(client: &Client, cluster: &Cluster) -> Result<(
         node: cluster.member_nodes().next().ok_or_else(unexpected)?.id,
         change: NodeChange::Label(BTreeMap::new()),
         id: RequestId::random(),
+        dry_run: false,
     };
     ask(client, request).await.map(drop)
 }

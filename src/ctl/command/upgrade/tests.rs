@@ -13,15 +13,15 @@ use crate::exit;
 use crate::link::{Cluster, sample};
 use crate::render::shell::Typed;
 use isx_protocol::id::{NodeId, OpId};
-use isx_protocol::level::{NEWEST, NodeLevels, Progress};
+use isx_protocol::level::{NEWEST, NodeLevels, Progress, SERVED};
 use isx_protocol::op::{Goal, Intent, Op};
 use isx_protocol::request::NodeStatus;
 
 /// The supported, fenced and active level of a node.
 type Levels = (u32, u32, u32);
-const OLD: Levels = (1, 1, 1);
-const NEW: Levels = (NEWEST, 1, 1);
-const FENCED: Levels = (NEWEST, NEWEST, 1);
+const OLD: Levels = (SERVED, SERVED, SERVED);
+const NEW: Levels = (NEWEST, SERVED, SERVED);
+const FENCED: Levels = (NEWEST, NEWEST, SERVED);
 const FINAL: Levels = (NEWEST, NEWEST, NEWEST);
 const FUTURE: Levels = (NEWEST + 1, NEWEST, NEWEST);
 
@@ -32,15 +32,15 @@ fn cluster(nodes: [Levels; 3]) -> Cluster {
     for (node, (supported, fenced, active)) in survey.nodes.iter_mut().zip(nodes) {
         let status = survey.answered.get_mut(&node.id).expect("it answers");
         node.version = match supported {
-            1 => "0.1.0",
+            SERVED => "0.3.0",
             NEWEST => env!("CARGO_PKG_VERSION"),
             _ => "99.0.0",
         }
         .to_owned();
         status.version.clone_from(&node.version);
-        let mut progress = Progress::default();
-        (progress.fenced, progress.active) = (fenced, active);
-        NodeLevels::new(supported, progress, [].into_iter()).add_to(status, [].into_iter());
+        let mut progress = Progress::at(active);
+        progress.fenced = fenced;
+        status.levels = NodeLevels::new(supported, progress, [].into_iter());
     }
     cluster
 }
@@ -106,8 +106,8 @@ fn a_run_resumes_at_its_own_drain_and_keeps_an_operators() {
 
 #[test]
 fn going_back_is_explicit_and_ends_with_the_first_fence() {
-    assert!(plan(cluster([NEW; 3]), &[], Some("0.1.0")).is_ok());
-    assert_eq!(plan(cluster([NEW, FENCED, NEW]), &[], Some("0.1.0")), Err(exit::SKEW));
+    assert!(plan(cluster([NEW; 3]), &[], Some("0.3.0")).is_ok());
+    assert_eq!(plan(cluster([NEW, FENCED, NEW]), &[], Some("0.3.0")), Err(exit::SKEW));
     assert_eq!(plan(cluster([FINAL, FINAL, FUTURE]), &[], None), Err(exit::SKEW));
     assert!("0.10.0-rc.1".parse::<Version>().ok() > "0.9.0".parse().ok());
 }

@@ -6,7 +6,12 @@ use isx_protocol::level::NEWEST;
 use isx_protocol::request::NodeStatus;
 
 /// The first release of each feature level.
-const FIRST_RELEASES: [Version; NEWEST as usize] = [Version([0, 1, 0]), Version([0, 2, 0]), Version([0, 3, 0])];
+const FIRST_RELEASES: [Version; NEWEST as usize] = [
+    Version([0, 1, 0]),
+    Version([0, 2, 0]),
+    Version([0, 3, 0]),
+    Version([0, 4, 0]),
+];
 
 /// Major, minor and patch number. A suffix such as `-rc.1` is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

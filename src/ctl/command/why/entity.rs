@@ -24,7 +24,6 @@ use isx_protocol::activity::{ActivityFilter, ActivityItem};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::quota::QuotaStatus;
-use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::Schema;
 use isx_protocol::tentative::{LedgerItem, Operation, Stage};
 
@@ -210,20 +209,14 @@ async fn held_by(cluster: &Cluster, client: &Client, holder: &Position) -> Optio
 async fn asked_by(cluster: &Cluster, client: &Client, requester: &Position) -> Option<Vec<Operation>> {
     is_served(cluster, requester).then_some(())?;
     let (service, key) = requester.parts();
-    match client
-        .request(Request::Operations {
-            service: service.to_owned(),
-            key: key?.to_owned(),
-        })
+    let all = client
+        .reservations(service, key?, &[])
         .await
-    {
-        Ok(Response::Operations(all)) => Some(
-            all.into_iter()
-                .filter(|known| !matches!(known.stage, Stage::Ended(_)))
-                .collect(),
-        ),
-        _ => None,
-    }
+        .ok()?
+        .items
+        .into_iter()
+        .map(|known| known.operation);
+    Some(all.filter(|known| !matches!(known.stage, Stage::Ended(_))).collect())
 }
 
 fn of_shard_with(finder: &mut Finder<'_>, position: &Position) -> Vec<Cause> {

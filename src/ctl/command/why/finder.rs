@@ -14,7 +14,7 @@ use crate::render::shell::command;
 use crate::render::text::{counted, named, span, timestamp};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, OpId, ShardId};
-use isx_protocol::lanes::{LaneState, LaneStatus};
+use isx_protocol::lanes::LaneState;
 use isx_protocol::op::{Intent, OpState, OpView};
 use isx_protocol::quota::QuotaStatus;
 use isx_protocol::shard_map::Membership;
@@ -214,7 +214,12 @@ impl<'a> Finder<'a> {
     }
 
     fn lost_lanes(&self, id: NodeId) -> impl Iterator<Item = Cause> {
-        let lanes = self.cluster.answered.get(&id).into_iter().flat_map(LaneStatus::all_of);
+        let lanes = self
+            .cluster
+            .answered
+            .get(&id)
+            .into_iter()
+            .flat_map(|status| status.lanes.clone());
         lanes.filter(|lane| lane.state == LaneState::Lost).map(move |lane| {
             Cause::new(
                 LANE_LOST,

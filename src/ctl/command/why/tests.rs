@@ -65,7 +65,7 @@ fn a_lost_lane_is_a_cause_of_its_own_shards_only() {
     let mut cluster = sample::cluster();
     for status in cluster.answered.values_mut() {
         status.replicas.retain(|replica| replica.shard.id != ShardId(1));
-        LaneStatus::new(1, LaneState::Lost).add_to(status, std::iter::empty());
+        status.lanes.push(LaneStatus::new(1, LaneState::Lost));
     }
     let found = rows(&cluster, |finder| finder.of_shard(ShardId(1)));
     assert_eq!(

@@ -6,15 +6,15 @@ use super::{Json, Run};
 use crate::command::entity::document::{Document, read_document};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::handlers::inbox_response;
 use crate::link::unexpected;
 use crate::render::shell::command;
 use crate::{exit, journal};
 use isx_client::Client;
+use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CallState, InboxResponse, InboxWrite};
-use isx_protocol::request::{Request, Write};
+use isx_protocol::inbox::{CallState, InboxWrite};
+use isx_protocol::request::Write;
 use isx_protocol::schema::Raw;
 use isx_protocol::workflow::{CANCEL, SIGNAL, START, check_value, message_data};
 
@@ -47,7 +47,7 @@ async fn send(
         id,
         ..Write::new(workflow, key, InboxWrite::ToRun { action, data }.into())
     };
-    let response = client.request(Request::Write(write)).await.map_err(|error| {
+    let response = client.request(ask::call(write, None)).await.map_err(|error| {
         let mut error = CtlError::from(error);
         if error.code == Some(Code::NotAccepted) {
             error.exit = exit::REFUSED;
@@ -57,12 +57,9 @@ async fn send(
         }
         error
     });
-    match inbox_response(response?)? {
-        InboxResponse::Call(CallState::Replied { reply: Some(reply), .. }) => {
-            serde_json::from_slice(&reply).map_err(|_| unexpected())
-        }
-        InboxResponse::Call(_) => Ok(Value::Null),
-        _ => Err(unexpected()),
+    match response? {
+        CallState::Replied { reply: Some(reply), .. } => serde_json::from_slice(&reply).map_err(|_| unexpected()),
+        _ => Ok(Value::Null),
     }
 }
 

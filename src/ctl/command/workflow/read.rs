@@ -11,7 +11,6 @@ use crate::args::Limit;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::handlers::{inbox_response, query};
 use crate::link::unexpected;
 use crate::render::shell::command;
 use crate::render::table::{Cell, Format, Listing};
@@ -19,7 +18,8 @@ use crate::render::text::{counted, timestamp};
 use crate::render::{json, visible};
 use crate::screen::waiting;
 use isx_client::{Client, Query};
-use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse};
+use isx_protocol::ask;
+use isx_protocol::inbox::CallState;
 use isx_protocol::schema::Document;
 use isx_protocol::units::parse_instant;
 use isx_protocol::workflow::{JournalCursor, outcome_id};
@@ -107,12 +107,8 @@ async fn wait(env: &Environment, client: &Client, run: &Run) -> Result<(), CtlEr
     {
         waiting::wait_for("waiting for the run's end");
         let (request, wait) = (outcome_id(&run.key), left.min(POLL_WAIT));
-        let reply = InboxQuery::Reply {
-            request,
-            wait_ms: wait.as_millis() as u32,
-        };
-        let answer = client.request_within(query(&run.workflow, &run.key, reply), wait + env.global.timeout);
-        if inbox_response(answer.await?)? != InboxResponse::Call(CallState::Queued) {
+        let reply = ask::reply(&run.workflow, &run.key, request, wait.as_millis() as u32);
+        if client.request_within(reply, wait + env.global.timeout).await? != CallState::Queued {
             break;
         }
     }
@@ -147,10 +143,7 @@ pub(super) async fn result(env: &Environment, client: &Client, run: &Run) -> End
 async fn last_entries(client: &Client, run: &Run, count: usize) -> Result<VecDeque<(u64, Bytes)>, CtlError> {
     let (mut kept, mut after) = (VecDeque::new(), JournalCursor::default());
     loop {
-        let answer = client.request(query(&run.workflow, &run.key, InboxQuery::Journal { after }));
-        let InboxResponse::Journal(page) = inbox_response(answer.await?)? else {
-            return Err(unexpected());
-        };
+        let page = client.request(ask::journal(&run.workflow, &run.key, after)).await?;
         let page = page.ok_or_else(|| run.not_found())?;
         if page.after != after {
             kept.clear();

@@ -5,6 +5,9 @@
 //! 3. Whichever node leads the directory records the level once every member is fenced.
 //! 4. The level spreads with the reports. Each shard's leader appends it to its log. Apply reads only the shard's own level, because
 //!    replicas hear of the cluster's level at different log indexes.
+//!
+//! Up to [`level::SERVED`] the first three steps are unnecessary. Opening a store fences it at that level, and a node accepts no older
+//! peer, so every reader of a log can decode the level's entry.
 
 use super::peers::Peers;
 use crate::small_map::SmallMap;
@@ -34,14 +37,15 @@ pub(crate) struct Levels {
 
 impl Levels {
     pub(crate) fn load(state: &dyn State) -> Result<Self, StateError> {
-        let fence = match state.get(&fence_row(level::BASE).0) {
+        let fence: u32 = match state.get(&fence_row(level::BASE).0) {
             Ok(Some(row)) => codec::decode(&row).map_err(|error| StateError::Malformed(format!("fence: {error}")))?,
             // The store keeps its format, and the peers repeat the level.
             Ok(None) | Err(StateError::Checksum { .. }) => level::BASE,
             Err(error) => return Err(error),
         };
-        let mut own = Progress::default();
-        (own.target, own.fenced) = (fence, fence);
+        let fence = fence.max(level::SERVED);
+        let mut own = Progress::at(fence);
+        own.active = level::SERVED;
         Ok(Self {
             supported: level::NEWEST,
             own,
@@ -55,12 +59,26 @@ impl Levels {
         self.own
     }
 
+    /// Stands in for a binary whose highest level is this one. Simulations and tests produce the data of older releases that way.
+    pub(crate) fn limit(&mut self, level: u32) {
+        self.supported = level.min(level::NEWEST);
+        let (served, own) = (self.served(), &mut self.own);
+        for level in [&mut own.target, &mut own.fenced, &mut own.active, &mut self.saved] {
+            *level = (*level).clamp(served, self.supported);
+        }
+    }
+
+    /// The level that the directory and each shard reach without an operator.
+    pub(crate) fn served(&self) -> u32 {
+        level::SERVED.min(self.supported)
+    }
+
     pub(crate) fn greeted(&mut self, peer: NodeId, level: u32) {
         self.binaries.insert(peer, level);
     }
 
     /// The highest level that this peer can decode.
-    pub(crate) fn of_peer(&self, peer: NodeId) -> u32 {
+    fn of_peer(&self, peer: NodeId) -> u32 {
         self.binaries.get(&peer).copied().unwrap_or(self.own.target)
     }
 
@@ -139,14 +157,16 @@ impl Levels {
         std::mem::replace(&mut self.own.fenced, self.saved) < self.saved
     }
 
-    /// The command that records the level, once every member is fenced. An older binary could not even decode it.
+    /// The command that records a higher level. Above the served level every member must be fenced, or it could not decode the command.
     pub(crate) fn to_record(&self, directory: &Directory, me: NodeId) -> Option<DirectoryCommand> {
-        let level = self.own.fenced;
+        let is_automatic = directory.level() < self.served();
+        let level = if is_automatic { self.served() } else { self.own.fenced };
         if level <= directory.level() {
             return None;
         }
         let fenced: Vec<NodeId> = directory.members().map(|member| member.id).collect();
         let is_fenced = |node: &NodeId| *node == me || self.fences.get(node).is_some_and(|&fence| fence >= level);
-        (!fenced.is_empty() && fenced.iter().all(is_fenced)).then_some(DirectoryCommand::Level { level, fenced })
+        (!fenced.is_empty() && (is_automatic || fenced.iter().all(is_fenced)))
+            .then_some(DirectoryCommand::Level { level, fenced })
     }
 }

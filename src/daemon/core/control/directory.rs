@@ -2,7 +2,6 @@
 
 use crate::effect::Effects;
 use crate::turn::turn;
-use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::level;
 use isx_state::directory::DirectoryCommand;
@@ -35,7 +34,6 @@ impl Control {
             .map(|service| service.cuts.len() as u64 + 1)
             .sum();
         let count = directory.ids_to_skip(founded);
-        // Every feature level has this command, so a cluster is safe as soon as its directory's leader is upgraded.
         let skip = (count > 0).then_some(DirectoryCommand::AllocateIds { count });
         if !directory.map.nodes.is_empty() {
             if let Some(skip) = skip {
@@ -48,7 +46,7 @@ impl Control {
                 .report_own(directory, news, &mut group.shards, &mut turn!(group, effects));
         }
         // A directory that is replaying its log also looks empty, and its cluster must keep its level.
-        if group.cluster.levels.for_new_cluster() > isx_protocol::level::BASE && !self.knows_whole_directory(group) {
+        if !self.knows_whole_directory(group) {
             return group.cluster.clockwork.report_with_tick();
         }
         let (services, shards) = group.config.founding();
@@ -69,14 +67,11 @@ impl Control {
     pub(crate) fn give_up(&mut self, group: &mut ShardGroup, nodes: &[NodeId]) {
         let mut alive = group.cluster.peers.alive(group.clock.now);
         alive.insert(group.config.node);
-        let led = group
-            .cluster
-            .directory
-            .as_ref()
-            .filter(|_| group.shards.lead_directory());
         let is_due = !nodes.is_empty()
             && !nodes.iter().any(|node| alive.contains(node))
-            && led.is_some_and(|directory| directory.level() >= level::GIVEN_UP_VOTERS && directory.can_give_up(nodes));
+            && group
+                .serving_directory()
+                .is_some_and(|directory| directory.can_give_up(nodes));
         if is_due {
             let command = DirectoryCommand::GiveUp(nodes.to_vec());
             self.registrar
@@ -93,15 +88,6 @@ impl Control {
             self.registrar
                 .propose(TOPIC, command, &mut group.shards, group.clock.now);
         }
-    }
-
-    /// Turns a refusal for want of a feature level into one that callers retry, while a higher level is being committed.
-    pub(crate) fn retry_if_level_is_due(&self, group: &ShardGroup, mut error: WireError) -> WireError {
-        if error.code == Code::ProtocolVersion && self.registrar.is_recent(TOPIC, group.clock.now) {
-            error.code = Code::NotServing;
-            error.retry_after_ms = group.cluster.map.policy.router.retry_ms as u32;
-        }
-        error
     }
 
     /// Whether this node has applied all that earlier leaders of the directory wrote.

@@ -5,7 +5,6 @@ use crate::group::ShardGroup;
 use crate::turn::turn;
 use isx_protocol::id::NodeId;
 use isx_protocol::lanes::HostLanes;
-use isx_protocol::level;
 use isx_protocol::message::Message;
 use isx_state::directory::DirectoryCommand;
 
@@ -17,7 +16,6 @@ impl Control {
         let mut lanes = group.cluster.map.nodes.range(host.with_lane(1)..).map(|(_, lane)| lane);
         // Until its driver has spoken, a host does not know how many lanes it wants.
         let is_due = !self.lanes.utilization.is_empty()
-            && group.cluster.levels.progress().active >= level::LANES
             && (self.lanes.count() > 1 || lanes.any(|lane| lane.id.host() == host && lane.membership.is_member()));
         match directory.filter(|_| is_due) {
             Some(leader) if leader == host => self.lanes_reported(group, host, &self.lanes.clone()),
@@ -27,13 +25,7 @@ impl Control {
     }
 
     pub(crate) fn lanes_reported(&mut self, group: &mut ShardGroup, host: NodeId, lanes: &HostLanes) {
-        let directory = group
-            .cluster
-            .directory
-            .as_ref()
-            .filter(|_| group.shards.lead_directory());
-        let Some(directory) = directory.filter(|directory| directory.level() >= level::LANES && host.lane() == 0)
-        else {
+        let Some(directory) = group.serving_directory().filter(|_| host.lane() == 0) else {
             return;
         };
         self.conductor.utilization_reported(host, lanes);

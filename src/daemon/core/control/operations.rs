@@ -12,7 +12,6 @@ use isx_protocol::id::{DIRECTORY_SHARD, RequestId};
 use isx_protocol::message::Principal;
 use isx_protocol::operator::{Order, Told};
 use isx_protocol::request::{Request, Response};
-use isx_protocol::trial::Trial;
 use isx_state::command::Command;
 use isx_state::directory::{Directory, NOT_FOUNDED};
 use isx_state::marks::{Mark, reached};
@@ -222,10 +221,7 @@ impl Control {
                 }
                 group.reply(waiting, response, None, None, effects)
             }
-            Err(error) => {
-                let error = self.retry_if_level_is_due(group, error);
-                group.reply(waiting, Response::Error(error), None, None, effects);
-            }
+            Err(error) => group.reply(waiting, Response::Error(error), None, None, effects),
         }
     }
 
@@ -249,13 +245,21 @@ impl Control {
             error.retry_after_ms = map.policy.router.retry_ms as u32;
             return Err(error);
         };
-        if let Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) = &request
+        if directory.level() < group.cluster.levels.served() {
+            let mut error = WireError::new(
+                Code::NotServing,
+                "the directory is raising its feature level; nothing was done",
+            );
+            error.retry_after_ms = map.policy.router.retry_ms as u32;
+            return Err(error);
+        }
+        if let Request::Order { order, .. } = &request
             && let Order::SkipEntry(entry) = order
             && !map.policy.skips.contains(entry)
         {
             blocked::check_skip(*entry, map, shards, peers, group.config.node, group.clock.now)?;
         }
-        if let Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) = &request
+        if let Request::Order { order, .. } = &request
             && let Order::Finalize { level } = *order
         {
             group

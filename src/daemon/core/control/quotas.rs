@@ -17,7 +17,7 @@ use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 pub(crate) struct ShardSizes(BTreeMap<ShardId, u64>, BTreeMap<ShardId, HistoryUsage>);
 
 impl Control {
-    /// Accompanies each report. It sends nothing until a quota is set, which needs feature level 3.
+    /// Accompanies each report. It sends nothing until a quota is set.
     pub(super) fn report_usage(&mut self, group: &mut ShardGroup, directory: Option<NodeId>, effects: &mut Effects) {
         let (shards, demand) = (group.quota_usage(), group.cluster.quotas.demand(group.clock.now));
         let history = group.history_usage();

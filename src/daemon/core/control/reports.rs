@@ -101,7 +101,7 @@ impl Control {
             }
             let mut turn = turn!(group, effects);
             let progress = group.cluster.levels.progress();
-            if progress.target.min(group.cluster.levels.of_peer(node)) > level::BASE {
+            if progress.target > level::BASE {
                 turn.send(node, Message::Level(progress));
             }
             turn.send(node, Message::Report(report));
@@ -229,8 +229,6 @@ impl Control {
             return;
         }
         if let Some(has_rows) = believe(group, from, &update.view, effects) {
-            // Otherwise a new node would dial all members until a report brings the level.
-            group.learn_level(level::PARTIAL_MAPS);
             group.cluster.access.learn(&update.access);
             group.cleanups.learn(&update.retention);
             group

@@ -4,7 +4,6 @@ use super::recovery::REPORTED_FOR;
 use crate::effect::Effects;
 use crate::turn::turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
-use isx_protocol::level;
 use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::message::Principal;
 use isx_protocol::shard_map::Membership;
@@ -37,10 +36,7 @@ impl ShardGroup {
 
     /// The voters that the directory has yet to refuse.
     pub(crate) fn voters_to_give_up(&self) -> Vec<NodeId> {
-        let can_refuse = self.cluster.levels.progress().active >= level::GIVEN_UP_VOTERS;
-        let admitted = self
-            .given_up_members()
-            .filter(|&(_, is_refused)| can_refuse && !is_refused);
+        let admitted = self.given_up_members().filter(|&(_, is_refused)| !is_refused);
         admitted.map(|(node, _)| node).collect()
     }
 

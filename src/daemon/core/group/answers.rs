@@ -126,7 +126,6 @@ impl ShardGroup {
 
     /// Tells the directory what belongs in the audit trail.
     pub(crate) fn report_audit(&mut self, state: &mut dyn State, effects: &mut Effects) {
-        self.requests.trail.counts_deletes = self.cluster.levels.progress().active >= isx_protocol::level::BACKUPS;
         let entries = self.requests.trail.report(&mut turn!(self, effects));
         let Some(number) = entries.last().map(|last| last.number) else {
             return;

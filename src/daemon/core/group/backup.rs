@@ -3,10 +3,10 @@ use std::collections::BTreeSet;
 
 use isx_protocol::backup::{BackupResponse, HOLD_MS_MAX, NodeStep, ShardStep};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::generation;
 use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::message::Role;
 use isx_protocol::request::{Request, Response};
-use isx_protocol::{generation, level};
 
 use super::ShardGroup;
 use crate::effect::{Effect, Effects};
@@ -101,7 +101,6 @@ impl ShardGroup {
         } = &request
             && shard != DIRECTORY_SHARD
         {
-            self.require_cluster_level("continuous backup", level::JOURNALS)?;
             if let Some(command) = self.journal_command((shard, *epoch), step)? {
                 self.shards.propose(shard, Command::Journal(command), waiting);
                 return Ok(None);
@@ -149,7 +148,6 @@ impl ShardGroup {
                 return Err(WireError::new(Code::BadRequest, "not a step of one shard"));
             }
             (ShardStep::Barrier, _) => {
-                self.require_cluster_level("a recovery in place", level::RECOVERY_IN_PLACE)?;
                 // No journal has this number, and even a frozen shard takes the command.
                 Command::Journal(JournalCommand::Trim {
                     journal: 0,
@@ -167,7 +165,6 @@ impl ShardGroup {
                 let cut = load::cut_rows(replica, part)
                     .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
                 self.admit_records(shard, part.records.len() + part.removed.len())?;
-                self.require_cluster_level("a standby", level::JOURNALS)?;
                 Command::ApplyCut(Box::new(cut))
             }
             (_, None) => return Ok(Some(state_of(replica))),
@@ -182,9 +179,8 @@ impl ShardGroup {
             ) => {
                 self.admit_records(shard, records.len())?;
                 let replica = self.shards.replicas.get(&shard).ok_or_else(not_leader)?;
-                let load::Translated { rows, level } = load::rows(replica, *first, *revision_offset, records)
+                let load::Translated { rows, .. } = load::rows(replica, *first, *revision_offset, records)
                     .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
-                self.require_cluster_level("this backup", level)?;
                 Command::Load { first: *first, rows }
             }
             (
@@ -205,7 +201,6 @@ impl ShardGroup {
                 Command::Open(clock.clone(), *floors)
             }
         };
-        self.require_level(shard, "a restore", level::BACKUPS)?;
         let replica = self.shards.replicas.get_mut(&shard).ok_or_else(not_leader)?;
         replica.propose_making(command.size() as u64, command, waiting);
         self.touch(shard);

@@ -51,8 +51,7 @@ impl BackupBatches {
 
     pub(super) fn list_waits(&self, reasons: &mut Reasons) {
         for batch in self.open.values() {
-            // The steps have reasons of their own, and released clients cannot decode a new code.
-            let reason = reasons.add_own(WaitCode::Forward).progress(batch.waiting.deadline.0);
+            let reason = reasons.add_own(WaitCode::BackupStep).progress(batch.waiting.deadline.0);
             reason
                 .holding([&batch.waiting])
                 .detail(format!("{} shards have yet to answer a backup", batch.left));

@@ -2,9 +2,7 @@
 
 use crate::effect::Effects;
 use crate::replica::Replica;
-use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
-use isx_protocol::level;
+use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::message::CopyRules;
 use isx_state::directory::Directory;
 use isx_state::marks::{Mark, reached};
@@ -67,30 +65,10 @@ impl ShardGroup {
         Some(directory.ledger.copy_rules())
     }
 
-    /// Refuses a feature that the cluster's level lacks. Otherwise the shard has that level before its next command.
-    pub(super) fn require_level(&mut self, shard: ShardId, feature: &str, needed: u32) -> Result<(), WireError> {
-        self.require_cluster_level(feature, needed)?;
-        self.shards
-            .propose_level(shard, self.cluster.levels.progress().active, self.clock.now);
-        Ok(())
-    }
-
-    pub(super) fn require_cluster_level(&self, feature: &str, needed: u32) -> Result<(), WireError> {
-        let progress = self.cluster.levels.progress();
-        if progress.active >= needed {
-            return Ok(());
-        }
-        // During finalizing, and at the start of a new cluster, a retry will succeed.
-        let is_imminent = progress.target >= needed || self.cluster.map.services.is_empty();
-        Err(level::refusal(
-            if is_imminent {
-                Code::NotServing
-            } else {
-                Code::ProtocolVersion
-            },
-            feature,
-            needed,
-        ))
+    /// The directory, if this node leads it and it has reached the served feature level.
+    pub(crate) fn serving_directory(&self) -> Option<&Directory> {
+        let directory = self.cluster.directory.as_ref()?;
+        (self.shards.lead_directory() && directory.level() >= self.cluster.levels.served()).then_some(directory)
     }
 
     /// The directory has recorded this level.

@@ -52,14 +52,9 @@ impl ShardGroup {
         let Some(command) = missing_setting(&self.cluster.quotas.status().quotas, replica) else {
             return replica.keeps_history();
         };
-        let (level, now) = (self.cluster.levels.progress().active, self.clock.now);
-        if level < isx_protocol::level::HISTORY {
-            return false;
-        }
         if !replica.is_to_apply(replica.history_proposed) {
-            self.shards.propose_level(shard, level, now);
             if let Some(replica) = self.shards.replicas.get_mut(&shard) {
-                replica.propose_history(command, now + PROPOSAL_TIMEOUT);
+                replica.propose_history(command, self.clock.now + PROPOSAL_TIMEOUT);
                 replica.history_proposed = replica.last_index() + 1;
             }
             self.touch(shard);

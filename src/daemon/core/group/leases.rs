@@ -5,7 +5,6 @@ use isx_protocol::inbox::{
     Assignment, CallProgress, CallState, Front, HandlerName, HandlerResult, InboxResponse, InboxWrite, Outcome, Pull,
 };
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::message::Message;
 use isx_protocol::request::{Condition, Response, Write};
 
@@ -83,7 +82,7 @@ impl ShardGroup {
         }
         let (handler, isolates) = (
             settings(&rules, &front.handler),
-            puller.is_some_and(|puller| puller.isolates == Some(true)),
+            puller.is_some_and(|puller| puller.isolates),
         );
         let mut assignment = Assignment::from(task);
         let task = &assignment.task;
@@ -93,7 +92,7 @@ impl ShardGroup {
             .filter(|_| needs_defaults)
             .and_then(|schema| schema.with_defaults(b"{}"));
         assignment.runs_alone = isolates && self.handlers.suspects.needs_isolation(&entity, &task.messages[0]);
-        assignment.takes_early_results = rules.level() >= level::LASTING_LEASES;
+        assignment.takes_early_results = true;
         let lease = Lease {
             timeout_ms: task.timeout_ms,
             messages: task.messages.len() as u64,
@@ -170,13 +169,9 @@ impl ShardGroup {
 
     /// Sends the leases of the ranges that this node has stopped leading.
     pub(super) fn send_handovers(&mut self, effects: &mut Effects) {
-        let is_understood = self.cluster.levels.progress().active >= level::LASTING_LEASES;
         for (nodes, handover) in self.handlers.index.take_handovers() {
             self.handlers.suspects.forget(|entity| handover.range.contains(entity));
-            for node in nodes
-                .into_iter()
-                .filter(|&node| is_understood && node != self.config.node)
-            {
+            for node in nodes.into_iter().filter(|&node| node != self.config.node) {
                 turn!(self, effects).send(node, Message::Leases(Box::new(handover.clone())));
             }
         }

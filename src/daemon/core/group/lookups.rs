@@ -8,11 +8,9 @@ use super::shards::watch::Cursor;
 use crate::cluster::registry::with_leaders;
 use crate::effect::Effects;
 use crate::turn::turn;
-use isx_protocol::codec::FRAME_BYTES_MAX;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::message::Message;
 use isx_protocol::partial_map::{Extent, LOOKUP_KEYS_MAX, Lookup, MapUpdate};
 use isx_protocol::request::Request;
@@ -53,8 +51,7 @@ impl ShardGroup {
 
     /// Whether the directory tells each node only what concerns it.
     pub(crate) fn is_large_cluster(&self) -> bool {
-        self.has_partial_map()
-            || self.cluster.levels.progress().active >= level::PARTIAL_MAPS && is_large(&self.cluster.map)
+        self.has_partial_map() || is_large(&self.cluster.map)
     }
 
     // --- routes ------------------------------------------------------------------------------------------------
@@ -297,23 +294,12 @@ impl ShardGroup {
     }
 
     /// The answer to `Request::MapFrom`. `None` if only a node with the whole map has it.
-    pub(super) fn part_from(&self, from: &Position, hops: u8) -> Option<MapView> {
+    pub(super) fn part_from(&self, from: &Position) -> Option<MapView> {
         let map = &self.cluster.map;
         let last = map.services.keys().next_back();
         if self.has_partial_map() && last.is_some_and(|name| *from < Position::end_of(name)) {
             return None;
         }
-        // A peer asks like this for a client of protocol 1, which cannot request further parts.
-        let from = Some(from).filter(|from| !from.0.is_empty());
-        let wants_all = hops > 0 && from.is_none();
-        let mut bytes = 0;
-        let fits = |shard: &ShardDescriptor| {
-            bytes += shard.size();
-            bytes < FRAME_BYTES_MAX / 2
-        };
-        Some(match wants_all && map.shards().all(fits) {
-            true => map.view(),
-            false => map.part(from),
-        })
+        Some(map.part(Some(from).filter(|from| !from.0.is_empty())))
     }
 }

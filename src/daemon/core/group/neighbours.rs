@@ -5,9 +5,8 @@ use super::ShardGroup;
 use super::shards::Shards;
 use super::shards::watch::Cursor;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
-use isx_protocol::level;
 use isx_protocol::shard_map::{NodeInfo, ShardMap};
-use isx_state::limits::{MESH_NODES_MAX, WHOLE_MAP_NODES_MAX};
+use isx_state::limits::MESH_NODES_MAX;
 use isx_state::time::Span;
 
 /// A node that misses the directory or a signer tries other members for this long each.
@@ -69,18 +68,8 @@ impl ShardGroup {
     fn neighbours(&mut self) -> Option<BTreeSet<NodeId>> {
         let (map, peers) = (&self.cluster.map, &self.cluster.peers);
         let members = || map.nodes.values().filter(|info| info.membership.is_member());
-        // So many founders would be a full mesh for the seconds until they hear of the cluster's level.
-        let levels = &self.cluster.levels;
-        let is_founding =
-            self.cluster.life.is_first() && map.version == 0 && self.config.founders.len() > WHOLE_MAP_NODES_MAX;
-        let level = if is_founding {
-            levels.for_new_cluster()
-        } else {
-            levels.progress().target
-        };
         // The directory's nodes judge all others. A recovering replica may not know its voters.
         if members().nth(MESH_NODES_MAX).is_none()
-            || level < level::NEIGHBOURS
             || self.shards.replicas.contains_key(&DIRECTORY_SHARD)
             || self.recovery.is_running()
         {

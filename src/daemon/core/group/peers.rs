@@ -76,7 +76,7 @@ impl ShardGroup {
         // Each node that hands it on counts one more, and answers by itself what needs no shard.
         let is_local = match request {
             _ if let Some(node) = request.addressee() => node != self.config.node,
-            Request::Pull(_) | Request::PullAssignments { .. } | Request::MapFrom { .. } => false,
+            Request::Pull { .. } | Request::MapFrom { .. } => false,
             _ => request.call().kind == Kind::Local,
         };
         if hops == 0 || is_local {

@@ -112,7 +112,9 @@ impl ShardGroup {
         let rows = &Budgeted::new(state);
         let response = match request {
             // One that this leader does not take, asked as a read: what is remembered of it comes first.
-            Request::Write(write) => {
+            Request::Write {
+                write, dry_run: false, ..
+            } => {
                 let refusal = self.takes_no(write, replica).unwrap_or_else(|| {
                     let mut error = WireError::new(Code::Busy, "the leader has just begun to take writes again");
                     error.retry_after_ms = 1;
@@ -120,7 +122,9 @@ impl ShardGroup {
                 });
                 known_or(refusal, write, replica, self.clock.wall_ms, rows)?
             }
-            Request::TryWrite(write) if let Some(refusal) = self.takes_no(write, replica) => {
+            Request::Write {
+                write, dry_run: true, ..
+            } if let Some(refusal) = self.takes_no(write, replica) => {
                 known_or(refusal, write, replica, self.clock.wall_ms, rows)?
             }
             request => {

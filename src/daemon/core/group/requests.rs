@@ -14,17 +14,14 @@ use crate::turn::turn;
 use crate::waiting::Waiting;
 use isx_protocol::backup::NodeStep;
 use isx_protocol::calls::Kind;
-use isx_protocol::client_record::looks_numbered;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inbox::{self, InboxResponse, InboxWrite};
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::trace::TraceParent;
-use isx_state::apply::known_or;
 use isx_state::command::{Command, UserWrite};
 use isx_state::directory::DirectoryCommand;
 use isx_state::history::HistoryCommand;
@@ -52,20 +49,18 @@ impl ShardGroup {
         if let Some(id) = request.id() {
             waiting.id = id;
         }
-        let level = self.cluster.levels.progress().active;
-        if let Request::Write(write)
-        | Request::TracedWrite(write, _)
-        | Request::ChosenIdWrite(write, _)
-        | Request::TryWrite(write) = &mut request
+        if let Request::Write { write, .. } = &mut request
             && hops == 0
             && principal.role >= Role::Writer
         {
-            admit::standardize_schedules(write, level);
+            admit::standardize_schedules(write);
         }
-        if let Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) = &mut request
+        if let Request::Write {
+            write, dry_run: false, ..
+        } = &mut request
             && hops == 0
         {
-            self.prepare_write(write, &principal, level);
+            self.prepare_write(write, &principal);
         }
         self.requests
             .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
@@ -78,7 +73,7 @@ impl ShardGroup {
         // A peer that hands a request on has checked it already.
         if hops == 0
             && let Err(error) = admit::check(&mut request, &self.cluster.map, &self.config)
-                .and_then(|()| admit::check_schedules(&request, level, self.clock.wall_ms))
+                .and_then(|()| admit::check_schedules(&request, self.clock.wall_ms))
         {
             self.counters.add("refused", 1);
             let error = match error.code {
@@ -97,7 +92,7 @@ impl ShardGroup {
         }
         let own = match &request {
             Request::Map => Response::Map(self.first_part()),
-            Request::MapFrom { from } if let Some(part) = self.part_from(from, hops) => Response::Map(part),
+            Request::MapFrom { from } if let Some(part) = self.part_from(from) => Response::Map(part),
             Request::Routes(positions) => {
                 // The client asks because its requests are slow, and it will ask again.
                 positions.iter().for_each(|position| self.look_up(position));
@@ -131,7 +126,7 @@ impl ShardGroup {
     }
 
     /// Names the operator in a write, and turns a worker's invalid result into a failed attempt.
-    fn prepare_write(&mut self, write: &mut Write, principal: &Principal, level: u32) {
+    fn prepare_write(&mut self, write: &mut Write, principal: &Principal) {
         let change = match &mut write.change {
             Change::Activity { by, .. } => return principal.name.clone_into(by),
             Change::Inbox(change) => &mut **change,
@@ -141,12 +136,10 @@ impl ShardGroup {
             InboxWrite::Skip { by, .. } | InboxWrite::Clear { by } => principal.name.clone_into(by),
             InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. } => {
                 inbox::screen(results, &mut |commit| {
-                    self.check_result(principal, &write.service, commit, level)
+                    self.check_result(principal, &write.service, commit)
                 })
             }
-            InboxWrite::Turn(turn) => {
-                turn.screen(&mut |commit| self.check_result(principal, &write.service, commit, level))
-            }
+            InboxWrite::Turn(turn) => turn.screen(&mut |commit| self.check_result(principal, &write.service, commit)),
             InboxWrite::Call { .. }
             | InboxWrite::CallWithDeadline { .. }
             | InboxWrite::Cancel { .. }
@@ -161,13 +154,12 @@ impl ShardGroup {
         principal: &Principal,
         service: &str,
         commit: &isx_protocol::commit::Commit,
-        level: u32,
     ) -> Result<(), WireError> {
         // Otherwise an unknown receiver is no fault of the handler, and the whole request is refused.
         if self.knows_services() {
             admit::check_receivers(commit, &self.cluster.map, &self.config)?;
         }
-        admit::check_timers(commit, level, self.clock.wall_ms)?;
+        admit::check_timers(commit, self.clock.wall_ms)?;
         self.cluster
             .access
             .check_result(principal, service, commit, &self.cluster.map)
@@ -184,7 +176,7 @@ impl ShardGroup {
     fn asked_again(&mut self, asked: Asked, state: &mut dyn State, effects: &mut Effects) {
         let waiting = asked.waiting;
         let route = match asked.request {
-            Request::Pull(_) | Request::PullAssignments { .. } => return self.pulled(asked, state, effects),
+            Request::Pull { .. } => return self.pulled(asked, state, effects),
             _ if let Some(node) = asked.request.addressee() => {
                 match self.cluster.peers.is_reachable(node, &self.cluster.map) {
                     true => Route::There(node),
@@ -195,9 +187,9 @@ impl ShardGroup {
             _ => self.route(&asked.request, asked.hops),
         };
         let taken = match route {
-            Route::Here(_) if backup_batches::is_batch(&asked.request) => self
-                .require_cluster_level("a batch of a backup", level::BATCHED_CUTS)
-                .and_then(|()| self.begin_backup_batch(asked, state, effects)),
+            Route::Here(_) if backup_batches::is_batch(&asked.request) => {
+                self.begin_backup_batch(asked, state, effects)
+            }
             Route::Here(_) if asked.request.call().kind == Kind::Operator => self.confirm_directory(asked),
             Route::Here(shard) => match self.must_wait(shard, &asked.request) {
                 Some(why) => self.requests.postpone(asked, why, &mut turn!(self, effects)),
@@ -215,13 +207,7 @@ impl ShardGroup {
             Route::There(node) => {
                 let router = self.cluster.map.policy.router;
                 let hop = self.router().next_hop(&asked.request, asked.hops, node);
-                asked
-                    .request
-                    .for_level(self.cluster.levels.of_peer(hop.0))
-                    .and_then(|request| {
-                        let asked = Asked { request, ..asked };
-                        self.requests.hand_on(hop, asked, router, &mut turn!(self, effects))
-                    })
+                self.requests.hand_on(hop, asked, router, &mut turn!(self, effects))
             }
             Route::Nowhere(error) => {
                 self.rouse_for(&asked.request);
@@ -306,7 +292,7 @@ impl ShardGroup {
                 checked.err().filter(|error| error.code == Code::NotFrozenYet)
             }
             // A watch has nothing to wait for while nothing is written.
-            Request::Changes { .. } | Request::Versions { .. } => None,
+            Request::Changes { .. } => None,
             _ => match request.call().kind {
                 Kind::Read | Kind::Write => replica.shard.sealed.is_some().then(|| seal::refusal(&replica.shard)),
                 Kind::Shard | Kind::Operator | Kind::Local => None,
@@ -344,22 +330,8 @@ impl ShardGroup {
         if !request.is_watch() && !reads_journal {
             self.shards.note_request(shard, &mut turn!(self, effects));
         }
-        if let Some((feature, needed)) = request
-            .recent_feature()
-            .filter(|_| request.call().kind == Kind::Write || request.is_dry_run())
-            && let Err(error) = self.require_level(shard, feature, needed)
+        if matches!(&request, Request::Write { write, dry_run: false, .. } if matches!(write.change, Change::Inbox(_)))
         {
-            return self.reply(waiting, Response::Error(error), None, None, effects);
-        }
-        if request.is_commit()
-            && let Err(error) = self.require_level(shard, "a commit", level::COMMITS)
-        {
-            return self.reply(waiting, Response::Error(error), None, None, effects);
-        }
-        if request.is_for_handlers() && request.call().kind == Kind::Write {
-            if let Err(error) = self.require_level(shard, "a handler", level::HANDLERS) {
-                return self.reply(waiting, Response::Error(error), None, None, effects);
-            }
             // A schema that has just arrived must precede the first call of its handler.
             self.schemas.tend(&self.cluster.map, &mut self.shards, self.clock.now);
         }
@@ -367,30 +339,26 @@ impl ShardGroup {
             return;
         }
         match request {
-            Request::Write(write) => self.write_here(shard, waiting, (write, None, principal), false, state, effects),
-            Request::TracedWrite(write, parent) => {
-                self.write_here(shard, waiting, (write, Some(parent), principal), false, state, effects)
-            }
-            Request::ChosenIdWrite(write, trace) => {
-                self.write_here(shard, waiting, (write, trace, principal), true, state, effects)
-            }
+            Request::Write {
+                write,
+                trace,
+                has_chosen_id,
+                dry_run: false,
+            } => self.write_here(shard, waiting, (write, trace, principal), has_chosen_id, state, effects),
             Request::EraseHistory {
                 service,
                 key,
                 resume,
                 id,
-            } => match self.require_level(shard, "retained history", level::HISTORY) {
-                Ok(()) => {
-                    let command = HistoryCommand::Erase {
-                        entity: Position::new(&service, &key),
-                        resume,
-                        id,
-                        user: principal.name,
-                    };
-                    self.shards.propose(shard, Command::History(command), waiting)
-                }
-                Err(error) => self.reply(waiting, Response::Error(error), None, None, effects),
-            },
+            } => {
+                let command = HistoryCommand::Erase {
+                    entity: Position::new(&service, &key),
+                    resume,
+                    id,
+                    user: principal.name,
+                };
+                self.shards.propose(shard, Command::History(command), waiting)
+            }
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
             Request::BackupShard { .. } => {
                 if let Some(result) = self.backup_step(shard, waiting, request, effects).transpose() {
@@ -398,9 +366,9 @@ impl ShardGroup {
                 }
             }
             Request::VerifyShard { .. } => self.integrity.verify(shard, waiting, &self.shards, self.clock.now),
-            Request::TransferLeader { to, .. } => self.transfer_here(shard, to, waiting, effects),
-            Request::TryShard { trial, .. } => {
-                if let Some(response) = try_shard(self, shard, trial, state) {
+            Request::TransferLeader { to, dry_run, .. } => self.transfer_here(shard, (to, dry_run), waiting, effects),
+            Request::TryClose { .. } | Request::HoldShard { dry_run: true, .. } => {
+                if let Some(response) = try_shard(self, shard, request, state) {
                     self.reply(waiting, response, None, None, effects);
                 }
             }
@@ -513,11 +481,18 @@ impl ShardGroup {
         checked.map(|()| command).map_err(Response::Error)
     }
 
-    fn transfer_here(&mut self, shard: ShardId, to: NodeId, waiting: Waiting, effects: &mut Effects) {
+    fn transfer_here(
+        &mut self,
+        shard: ShardId,
+        (to, dry_run): (NodeId, bool),
+        waiting: Waiting,
+        effects: &mut Effects,
+    ) {
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
         };
         let response = match may_lead(&replica.shard, to) {
+            Ok(_) if dry_run => Response::Asked,
             Ok(target) => {
                 if target != replica.id {
                     replica.transfer(target, self.clock.now);
@@ -544,20 +519,7 @@ impl ShardGroup {
         let replica = self.shards.replicas.get(&shard);
         if replica.is_some_and(|replica| self.takes_no(&write, replica).is_some()) {
             // It may be the repeat of a write that was done: as a read it finds out.
-            return self.read_here(shard, waiting, Request::Write(write), state, effects);
-        }
-        // Level 1 clients cannot declare a chosen id. But their own client numbers are random, and an id made from 64 bits has none.
-        let has_chosen_id = has_chosen_id || write.id.0 >> 64 == 0 && looks_numbered(write.id);
-        let active = self.cluster.levels.progress().active;
-        let is_declared = has_chosen_id && active >= level::CHOSEN_IDS;
-        if is_declared {
-            self.shards.propose_level(shard, active, self.clock.now);
-        } else if let Some(replica) = replica.filter(|replica| has_chosen_id && replica.clients.has_answer(write.id)) {
-            // The entity may also have applied this write and forgotten it, so the outcome is unknown.
-            let refusal = level::refusal(Code::OutcomeUnknown, "this request id", level::CHOSEN_IDS);
-            if let Ok(response) = known_or(refusal, &write, replica, self.clock.wall_ms, state) {
-                return self.reply(waiting, response, None, None, effects);
-            }
+            return self.read_here(shard, waiting, Request::write(write, None), state, effects);
         }
         let names_user = self.propose_history_setting(shard);
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
@@ -575,10 +537,10 @@ impl ShardGroup {
             _ if names_user => Command::UserWrite(Box::new(UserWrite {
                 write,
                 trace,
-                has_chosen_id: is_declared,
+                has_chosen_id,
                 user: principal.name,
             })),
-            _ if is_declared => Command::ChosenIdWrite(write, trace),
+            _ if has_chosen_id => Command::ChosenIdWrite(write, trace),
             Some(parent) => Command::TracedWrite(write, parent),
             None => Command::Write(write),
         };

@@ -6,6 +6,7 @@ use super::backup::later;
 use crate::effect::{Effect, Effects, RowChanges};
 use crate::replica::{Committed, Replica};
 use isx_protocol::backup::BackupResponse;
+use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
@@ -13,7 +14,6 @@ use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::recovery::{Salvage, Survivor};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
-use isx_protocol::{codec, level};
 use isx_state::apply::{self, Consequence, Entry, Host, OtherReplicas};
 use isx_state::rows::State;
 use isx_state::rules::RuleCache;
@@ -124,7 +124,6 @@ impl ShardGroup {
         state: &dyn State,
         effects: &mut Effects,
     ) -> Result<Response, WireError> {
-        self.require_cluster_level("a recovery in place", level::RECOVERY_IN_PLACE)?;
         if !step.ranges.is_sorted_by(|a, b| a.0.end <= b.0.start) {
             return Err(WireError::new(Code::BadRequest, "the ranges are not in key order"));
         }

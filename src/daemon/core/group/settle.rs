@@ -104,7 +104,12 @@ impl ShardGroup {
         for round in 0.. {
             let mut failed = Vec::new();
             replica.set_entry_stamp(self.entry_stamp(replica.shard.id));
-            replica.propose_queued(now, self.clock.wall_ms, &mut failed);
+            replica.propose_queued(
+                now,
+                self.clock.wall_ms,
+                self.cluster.levels.progress().active,
+                &mut failed,
+            );
             for (waiting, error) in failed {
                 let hint = self.hint_of(replica);
                 self.reply(waiting, Response::Error(error), hint, None, effects);

@@ -4,13 +4,9 @@ use crate::group::integrity::{blocked, quarantine};
 use crate::group::request::status;
 use crate::replica::Replica;
 use crate::waits::Reasons;
-use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
-use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::level::NodeLevels;
-use isx_protocol::request::NodeStatus;
-use isx_protocol::standby::STANDBY_COUNTER;
+use isx_protocol::request::{BackupTimes, NodeStatus};
 use isx_protocol::waits::WaitCode;
-use isx_state::directory::Directory;
 
 impl ShardGroup {
     /// Everything that waits in the group, with its reason.
@@ -39,11 +35,7 @@ impl ShardGroup {
             .chain(self.handlers.callers.waiting())
             .peekable();
         if held.peek().is_some() {
-            // Released clients cannot decode a new code.
-            reasons
-                .add_own(WaitCode::Watch)
-                .holding(held)
-                .detail("workers wait for tasks, or callers for replies".to_owned());
+            reasons.add_own(WaitCode::Work).holding(held);
         }
         self.integrity.list_waits(&mut reasons);
         self.messages.list_waits(&self.cluster.map, &mut reasons);
@@ -88,36 +80,15 @@ impl ShardGroup {
             counters: &self.counters,
         };
         let mut status = overview.status(ailments);
-        let last_backup = self
-            .cluster
-            .directory
-            .as_ref()
-            .and_then(|directory| directory.last_backup_ms());
-        status
-            .counters
-            .extend(last_backup.map(|cut_ms| (LAST_BACKUP_COUNTER.to_owned(), cut_ms)));
-        let expected = self
-            .cluster
-            .directory
-            .as_ref()
-            .and_then(|directory| directory.backup_expected_ms());
-        status
-            .counters
-            .extend(expected.map(|since_ms| (BACKUP_EXPECTED_COUNTER.to_owned(), since_ms)));
-        let restorable = self.cluster.directory.as_ref().and_then(Directory::restorable_ms);
-        status
-            .counters
-            .extend(restorable.map(|ms| (RESTORABLE_COUNTER.to_owned(), ms)));
-        let standby = self.cluster.directory.as_ref().and_then(Directory::standby);
-        let standby = standby.filter(|standby| standby.reached > 0);
-        status
-            .counters
-            .extend(standby.map(|standby| (STANDBY_COUNTER.to_owned(), standby.time_ms)));
-        let recounting = self.shards.replicas.values().filter(|replica| replica.needs_recount());
-        self.levels()
-            .add_to(&mut status, recounting.map(|replica| replica.shard.id));
-        for replica in self.shards.leaders() {
-            replica.residue().add_to(&mut status, replica.shard.id);
+        status.levels = self.levels();
+        if let Some(directory) = &self.cluster.directory {
+            let standby = directory.standby().filter(|standby| standby.reached > 0);
+            status.backups = BackupTimes {
+                last_ms: directory.last_backup_ms(),
+                expected_ms: directory.backup_expected_ms(),
+                restorable_ms: directory.restorable_ms(),
+                standby_ms: standby.map(|standby| standby.time_ms),
+            };
         }
         for replica in &mut status.replicas {
             if let Some(state) = self.recovery.state_of(replica.shard.id) {

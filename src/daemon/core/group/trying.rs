@@ -5,23 +5,19 @@ use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
-use isx_protocol::request::Response;
+use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
-use isx_protocol::trial::ShardTrial;
 use isx_state::command::Command;
 use isx_state::rows::State;
 
 /// What a change of the shard would be answered, by the checks of the real one. `None`: the shard is not here any more.
-pub(crate) fn try_shard(group: &ShardGroup, shard: ShardId, trial: ShardTrial, state: &dyn State) -> Option<Response> {
+pub(crate) fn try_shard(group: &ShardGroup, shard: ShardId, request: Request, state: &dyn State) -> Option<Response> {
     let replica = group.shards.replicas.get(&shard)?;
     let is_done = || Response::Shard(Box::new(replica.shard.clone()));
-    Some(match trial {
-        ShardTrial::TransferLeader { to } => {
-            may_lead(&replica.shard, to).map_or_else(Response::Error, |_| Response::Asked)
-        }
-        ShardTrial::Close => try_close(group, replica, state).map_or_else(Response::Error, |()| is_done()),
-        ShardTrial::HoldShard { for_ms: 0 } if group.shards.is_sealed(shard) => is_done(),
-        ShardTrial::HoldShard { .. } => match group.command_for(replica, trial.request(shard)) {
+    Some(match request {
+        Request::TryClose { .. } => try_close(group, replica, state).map_or_else(Response::Error, |()| is_done()),
+        Request::HoldShard { for_ms: 0, .. } if group.shards.is_sealed(shard) => is_done(),
+        request => match group.command_for(replica, request) {
             Ok(_) => is_done(),
             Err(response) => response,
         },

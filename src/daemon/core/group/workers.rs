@@ -1,10 +1,10 @@
 //! Matches workers with inboxes, and answers the callers that wait for them.
+use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inbox::{Assignment, CallState, HandlerName, HandlerStats, InboxQuery, InboxResponse};
 use isx_protocol::message::Message;
 use isx_protocol::request::{Request, Response};
-use isx_protocol::{codec, level};
 
 use super::ShardGroup;
 use crate::effect::Effects;
@@ -52,10 +52,8 @@ impl ShardGroup {
     /// A worker's pull waits here. One that a peer has forwarded gets what is ready now.
     pub(super) fn pulled(&mut self, asked: Asked, state: &dyn State, effects: &mut Effects) {
         let (waiting, now) = (asked.waiting, self.clock.now);
-        let (pull, isolates) = match asked.request {
-            Request::Pull(pull) => (pull, None),
-            Request::PullAssignments { pull, isolates } => (pull, Some(isolates)),
-            _ => return,
+        let Request::Pull { pull, isolates } = asked.request else {
+            return;
         };
         let puller = Puller {
             waiting,
@@ -69,15 +67,13 @@ impl ShardGroup {
             self.handlers.workers.wanted(node, &puller.pull.handlers, now);
             return self.answer_pull(&puller, state, effects);
         }
-        let admitted = self.require_cluster_level("a worker", level::HANDLERS).and_then(|()| {
-            if !self.handlers.workers.has_space_for(&puller.pull) {
-                return Err(WireError::new(
-                    Code::Busy,
-                    "workers pull for too many different handlers at this node",
-                ));
-            }
-            self.requests.hold(waiting.waiter, &puller.principal, Held::Watches)
-        });
+        let admitted = match self.handlers.workers.has_space_for(&puller.pull) {
+            true => self.requests.hold(waiting.waiter, &puller.principal, Held::Watches),
+            false => Err(WireError::new(
+                Code::Busy,
+                "workers pull for too many different handlers at this node",
+            )),
+        };
         if let Err(error) = admitted {
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
@@ -107,7 +103,13 @@ impl ShardGroup {
                 break;
             }
         }
-        self.reply(puller.waiting, puller.answer(assignments).into(), None, None, effects);
+        self.reply(
+            puller.waiting,
+            InboxResponse::Assignments(assignments).into(),
+            None,
+            None,
+            effects,
+        );
         self.requests.answered.count(&effects[before..]);
     }
 
@@ -171,13 +173,12 @@ impl ShardGroup {
             deadline: puller.waiting.deadline.min(self.clock.now + Span::secs(2)),
             ..puller.waiting
         };
-        let (pull, is_understood) = (puller.pull, self.cluster.levels.of_peer(peer) >= level::LASTING_LEASES);
         let asked = Asked {
             waiting,
             principal: puller.principal,
-            request: match puller.isolates.filter(|_| is_understood) {
-                Some(isolates) => Request::PullAssignments { pull, isolates },
-                None => Request::Pull(pull),
+            request: Request::Pull {
+                pull: puller.pull,
+                isolates: puller.isolates,
             },
             hops: 0,
         };
@@ -251,7 +252,13 @@ impl ShardGroup {
     pub(crate) fn tend_handlers(&mut self, state: &dyn State, effects: &mut Effects) {
         let now = self.clock.now;
         while let Some(puller) = self.handlers.workers.next_expired(now) {
-            self.reply(puller.waiting, puller.answer(Vec::new()).into(), None, None, effects);
+            self.reply(
+                puller.waiting,
+                InboxResponse::Assignments(Vec::new()).into(),
+                None,
+                None,
+                effects,
+            );
         }
         while let Some(caller) = self.handlers.callers.next_expired(now) {
             self.answer_callers(vec![caller], &CallState::Queued, effects);

@@ -13,8 +13,6 @@ pub use crate::control::conductor::{PlanJob, Planned};
 use crate::effect::Effects;
 use crate::group::ShardGroup;
 use crate::input::Input;
-#[doc(hidden)]
-pub use crate::planted::{Planted, PlantedBug};
 use crate::turn::turn;
 use crate::waiting::Waiter;
 use isx_protocol::id::DIRECTORY_SHARD;

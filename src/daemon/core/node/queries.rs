@@ -7,7 +7,7 @@ use crate::waits::Reasons;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
-use isx_protocol::level::{self, NodeLevels};
+use isx_protocol::level::NodeLevels;
 use isx_protocol::message::Principal;
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor, ShardMap};
@@ -182,7 +182,7 @@ impl Node {
     /// Makes this node stand in for an older binary in a simulation.
     #[doc(hidden)]
     pub fn limit_level(&mut self, level: u32) {
-        self.group.cluster.levels.supported = level.min(level::NEWEST);
+        self.group.cluster.levels.limit(level);
     }
 
     /// The access list, as far as this node has received it.

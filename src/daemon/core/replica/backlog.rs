@@ -9,7 +9,6 @@ use raft::eraftpb::{Message, MessageType};
 use super::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ReplicaId};
-use isx_protocol::level;
 use isx_state::command::Command;
 
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -34,21 +33,9 @@ impl Replica {
         by_entries.max((self.log().bytes() * 100 / BACKLOG_BYTES_MAX) as u64)
     }
 
-    fn reports_backlog(&self) -> bool {
-        self.level() >= level::BACKLOG_REPORTS
-    }
-
     /// Whether an append must be dropped.
     pub(super) fn lacks_room_for(&self, append: &Message) -> bool {
-        let is_repair = || append.context == REPAIR || !self.reports_backlog() && self.is_needed_for_replacement();
-        self.backlog_percent() >= 100 && !is_repair()
-    }
-
-    /// Whether a new voter is being added, and the others cannot commit that without this replica.
-    fn is_needed_for_replacement(&self) -> bool {
-        let members = self.raft.raft.prs().conf().to_conf_state();
-        let is_changing = !members.learners.is_empty() || !members.voters_outgoing.is_empty();
-        is_changing && !self.has_quorum_among(|id| id != self.id)
+        self.backlog_percent() >= 100 && append.context != REPAIR
     }
 
     fn has_quorum_among(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
@@ -60,9 +47,7 @@ impl Replica {
     /// Adds the state of the backlog to an outgoing message.
     pub(super) fn report_backlog(&self, message: &mut Message) {
         match message.msg_type {
-            MessageType::MsgHeartbeatResponse => {
-                message.reject = self.backlog_percent() >= 100 && self.reports_backlog()
-            }
+            MessageType::MsgHeartbeatResponse => message.reject = self.backlog_percent() >= 100,
             MessageType::MsgAppend if self.backlogs.is_paused => message.context = Bytes::from_static(REPAIR),
             _ => {}
         }

@@ -33,7 +33,7 @@ mod meta;
 pub(crate) mod pledge;
 mod position;
 mod promise;
-mod propose;
+pub(crate) mod propose;
 mod read;
 mod ready;
 #[doc(hidden)]

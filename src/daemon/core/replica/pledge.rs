@@ -44,7 +44,7 @@ impl Pledge {
 impl Replica {
     /// Whether the shard sleeps between requests. Among distant replicas a lease would end before the support arrives.
     pub(crate) fn uses_pledges(&self) -> bool {
-        self.level() >= isx_protocol::level::NODE_LIVENESS && self.pace == 1 && self.shard.id != DIRECTORY_SHARD
+        self.has_served_level() && self.pace == 1 && self.shard.id != DIRECTORY_SHARD
     }
 
     /// A leader has a request. Returns whether the shard is to be announced as busy.

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::Replica;
-use crate::waiting::Waiting;
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::RequestId;
 use isx_protocol::journal::Stamp;
 use isx_state::command::{Command, Payload};
 use isx_state::knobs;
@@ -15,6 +16,9 @@ use isx_state::limits::MADE_BYTES_MAX;
 use isx_state::marks::{Mark, reached};
 use isx_state::shape::refusals::change_pending;
 use isx_state::time::{Span, Time};
+
+/// The level is proposed again if its entry has not been applied by then.
+pub(crate) const LEVEL_TIMEOUT: Span = Span::secs(1);
 
 /// A command that waits to be proposed.
 pub(super) struct Queued {
@@ -120,9 +124,34 @@ impl Replica {
         self.entry_stamp = stamp;
     }
 
-    /// Turns queued commands into entries and queued reads into a round.
-    pub fn propose_queued(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
+    /// Queues the cluster's feature level before all other commands, unless the shard has it. A seal would ignore it.
+    pub(crate) fn propose_level(&mut self, level: u32, now: Time) {
+        let is_queued = self
+            .queue
+            .first()
+            .is_some_and(|first| matches!(first.command, Command::Level(_)));
+        if self.level() < level && self.shard.sealed.is_none() && !is_queued {
+            let waiting = Waiting {
+                waiter: Waiter::Own,
+                deadline: now + LEVEL_TIMEOUT,
+                id: RequestId(0),
+            };
+            self.serve();
+            self.queue.insert(
+                0,
+                Queued {
+                    command: Command::Level(level),
+                    waiting,
+                    made: 0,
+                },
+            );
+        }
+    }
+
+    /// Turns queued commands into entries and queued reads into a round. Every command is applied at the cluster's `level` or above.
+    pub fn propose_queued(&mut self, now: Time, wall_ms: u64, level: u32, failed: &mut Vec<(Waiting, WireError)>) {
         if self.is_queue_due() {
+            self.propose_level(level, now);
             self.propose_commands(now, wall_ms, failed);
             self.making.propose(self.last_index());
         }

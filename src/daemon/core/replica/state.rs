@@ -47,6 +47,11 @@ impl Replica {
         self.state.level()
     }
 
+    /// False for a new shard or one of an older release, until it has applied the level that its leader proposes first.
+    pub(crate) fn has_served_level(&self) -> bool {
+        self.level() >= isx_protocol::level::SERVED
+    }
+
     pub fn needs_recount(&self) -> bool {
         self.state.needs_recount()
     }

@@ -106,6 +106,7 @@ fn what_is_remembered_is_answered_on_a_full_disk_and_under_a_freeze() {
         shard: ShardId(1),
         for_ms: 60_000,
         id: RequestId(50),
+        dry_run: false,
     };
     assert!(matches!(cluster.ask(1, hold), Response::Shard(_)));
     refused_with(&mut cluster, Code::ShardHeld);

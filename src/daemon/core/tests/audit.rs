@@ -49,7 +49,14 @@ fn what_is_done_and_what_is_refused_is_known_to_every_replica() {
         ..Settings::default()
     };
     let id = RequestId(900);
-    let done = cluster.ask(2, Request::SetSettings { settings, id });
+    let done = cluster.ask(
+        2,
+        Request::SetSettings {
+            settings,
+            id,
+            dry_run: false,
+        },
+    );
     assert!(!matches!(done, Response::Error(_)), "{done:?}");
     let entries = cluster.audit();
     let set = entries
@@ -195,6 +202,7 @@ fn outcomes_that_are_not_known_are_told_as_such_and_none_is_left_out() {
         request: Request::SetSettings {
             settings: Settings::default(),
             id: RequestId(number),
+            dry_run: false,
         },
         bytes: 0,
     };

@@ -31,7 +31,7 @@ fn damage_and_fill(cluster: &mut Cluster, document: &str) -> (NodeId, NodeId) {
             condition: Condition::Always,
             change: Change::Put(Bytes::from(document.to_owned())),
         };
-        match cluster.ask(leader.0, Request::Write(write)) {
+        match cluster.ask(leader.0, Request::write(write, None)) {
             Response::Written(_) => {}
             Response::Error(error) if error.text.contains("takes no writes") => return (leader, damaged),
             other => panic!("{other:?}"),

@@ -18,7 +18,7 @@ impl Cluster {
             condition: Condition::Always,
             change: Change::Put(r#"{"a":"poison"}"#.into()),
         };
-        match self.ask(1, Request::Write(write)) {
+        match self.ask(1, Request::write(write, None)) {
             Response::Error(error) => assert_eq!(error.code, Code::OutcomeUnknown, "{error}"),
             Response::Written(_) => {}
             other => panic!("{other:?}"),
@@ -41,6 +41,7 @@ impl Cluster {
             Request::Order {
                 order,
                 id: RequestId(id),
+                dry_run: false,
             },
         ) {
             Response::Asked => Ok(()),

@@ -1,7 +1,6 @@
 //! Cancelled calls, deadlines, the causes of waiting calls, and stateless handlers.
 use super::handlers::{App, code, done, inner, send};
 use super::*;
-use isx_protocol::backup::DirectoryStep;
 use isx_protocol::inbox::*;
 use isx_protocol::key::RowKind;
 use serde_json::json;
@@ -177,43 +176,4 @@ fn a_handler_can_send_without_an_entity() {
     let task = app.task();
     let error = app.submit(&task, vec![done(json!({"put": {"n": 1}}))]).error.unwrap();
     assert!(error.contains("a stateless handler can only reply and send"), "{error}");
-}
-
-#[test]
-fn level_2_refuses_what_it_cannot_store() {
-    let mut app = App::with(Cluster::at_level_2(), "service = 'campaign'\nhandler.add = {}");
-    let request = app.call("a", "add");
-    let with_deadline = InboxWrite::call("add".into(), "{}".into(), 0, Some(1_000));
-    let early = InboxWrite::EarlyResults {
-        version: 1,
-        results: Vec::new(),
-    };
-    for write in [InboxWrite::Cancel { request }, with_deadline, early] {
-        assert_eq!(code(app.write("a", write.into())), Some(Code::ProtocolVersion));
-    }
-    assert!(!app.assignments()[0].takes_early_results);
-    for setting in [
-        "handler.add.stateless = true",
-        "handler.add.parked = 'refuse'",
-        "drop_refused = []",
-        "fields.n.type = 'integer'\nindex.top = { fields = ['n'], include = [] }",
-    ] {
-        let answer = app.try_schema(&format!("service = 'campaign'\n{setting}"), 1);
-        assert_eq!(code(answer), Some(Code::ProtocolVersion), "{setting}");
-        let directory = app.cluster.directory();
-        let mut schemas = directory.schema_records(None);
-        schemas[0].schema.text = format!("service = 'campaign'\n{setting}");
-        let restored = DirectoryStep::SetSchemas {
-            restore: 1,
-            schemas,
-            unbuilt: Vec::new(),
-            recheck: false,
-        };
-        let refusal = directory.draft_backup_step(Box::new(restored)).err();
-        assert_eq!(
-            refusal.map(|error| error.code),
-            Some(Code::ProtocolVersion),
-            "{setting}"
-        );
-    }
 }

@@ -22,7 +22,15 @@ fn cancel_after(ticks: u64, is_merge: bool) -> (bool, bool) {
     let op = cluster.start(2, goal, None).unwrap();
     cluster.run(ticks);
     let (action, id) = (OpAction::Cancel, RequestId(3));
-    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    cluster.ask(
+        1,
+        Request::ControlOp {
+            op: op.id,
+            action,
+            id,
+            dry_run: false,
+        },
+    );
     cluster.run(300);
     let shown = cluster.op(&op).op;
     let says_so = shown.state == OpState::Done
@@ -55,6 +63,14 @@ fn a_cancelled_change_of_the_replica_count_says_that_it_continues() {
     };
     let op = cluster.start(1, goal, None).unwrap();
     let (action, id) = (OpAction::Cancel, RequestId(3));
-    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    cluster.ask(
+        1,
+        Request::ControlOp {
+            op: op.id,
+            action,
+            id,
+            dry_run: false,
+        },
+    );
     assert!(cluster.op(&op).op.result.contains("stays set"));
 }

@@ -157,7 +157,7 @@ fn an_answered_id_of_the_library_is_a_late_copy_even_as_a_chosen_id() {
             condition: Condition::Always,
             change: Change::Put(Bytes::from_static(b"{}")),
         };
-        let answer = cluster.ask(1, Request::Write(write).with_chosen_id());
+        let answer = cluster.ask(1, Request::write(write, None).with_chosen_id());
         assert_eq!(
             matches!(&answer, Response::Error(error) if error.code == Code::OutcomeUnknown),
             is_late,

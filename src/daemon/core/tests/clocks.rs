@@ -90,7 +90,7 @@ impl Cluster {
                 ttl_ms: ttl.as_millis(),
             },
         };
-        self.ask(1, Request::Write(write))
+        self.ask(1, Request::write(write, None))
     }
 
     fn run_until(&mut self, at: Time) {
@@ -199,13 +199,16 @@ fn request_ids_are_remembered_over_merges_of_clocks_far_apart() {
 #[test]
 fn what_was_done_long_ago_is_not_denied() {
     let write = |id, key: &str, condition, change| {
-        Request::Write(Write {
-            service: "campaign".into(),
-            key: key.into(),
-            id: RequestId(id),
-            condition,
-            change,
-        })
+        Request::write(
+            Write {
+                service: "campaign".into(),
+                key: key.into(),
+                id: RequestId(id),
+                condition,
+                change,
+            },
+            None,
+        )
     };
     let put = || Change::Put("{}".into());
     let writes = [
@@ -269,7 +272,7 @@ fn a_timer_is_on_time_after_a_write_that_books_a_long_pause() {
             name: "writer".into(),
             role: Role::Writer,
         },
-        request: Request::Write(Write::new("campaign", "d", Change::Put("{}".into()))),
+        request: Request::write(Write::new("campaign", "d", Change::Put("{}".into())), None),
         bytes: 0,
     };
     // The alarm rings while the write is proposed and not applied.

@@ -118,7 +118,7 @@ impl Bank {
             condition: Condition::Always,
             change,
         };
-        let response = self.cluster.ask(1, Request::Write(write));
+        let response = self.cluster.ask(1, Request::write(write, None));
         self.cluster.run(20);
         match response {
             Response::Written(written) => Ok(Committed::new(written, None)),

@@ -3,6 +3,7 @@ use super::*;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::change::{CHANGE_RANGES_MAX, Since};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, row_key};
+use isx_protocol::request::ChangeContent;
 use isx_protocol::schema::bundle::{Bundle, SchemaText};
 use isx_state::command::Command;
 use isx_state::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, TURN_ANSWERS_BYTES_MAX};
@@ -152,13 +153,16 @@ fn turns(cluster: &mut Cluster, node: u64, inputs: Vec<Input>) -> (Vec<usize>, u
 
 fn large(key: &str) -> Request {
     let text = "x".repeat(DOCUMENT_BYTES_MAX - 64);
-    Request::Write(Write {
-        service: "campaign".into(),
-        key: key.into(),
-        id: RequestId(77),
-        condition: Condition::Always,
-        change: Change::Put(format!(r#"{{"text":"{text}"}}"#).into()),
-    })
+    Request::write(
+        Write {
+            service: "campaign".into(),
+            key: key.into(),
+            id: RequestId(77),
+            condition: Condition::Always,
+            change: Change::Put(format!(r#"{{"text":"{text}"}}"#).into()),
+        },
+        None,
+    )
 }
 
 fn asked(tag: u64, request: Request) -> Input {
@@ -193,7 +197,7 @@ fn watch(first: &str, count: usize) -> Request {
     Request::Changes {
         ranges: (0..count).map(since).collect(),
         limit: 10,
-        documents: true,
+        content: ChangeContent::Documents,
         wait_ms: 50_000,
     }
 }
@@ -215,7 +219,7 @@ fn one_write_is_not_told_to_all_who_wait_for_it_at_once() {
     let request = Request::Changes {
         ranges: vec![whole],
         limit: 10,
-        documents: true,
+        content: ChangeContent::Documents,
         wait_ms: 50_000,
     };
     let watches = (1..=8_000).map(|tag| asked(tag, request.clone())).collect();

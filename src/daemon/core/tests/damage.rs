@@ -296,7 +296,11 @@ fn a_drained_leader_hands_over_to_a_sound_replica() {
     for (damaged, sound) in [(NodeId(1), NodeId(2)), (NodeId(2), NodeId(1))] {
         let mut cluster = Cluster::settled(3);
         let shard = cluster.campaign();
-        let transfer = |to| Request::TransferLeader { shard, to };
+        let transfer = |to| Request::TransferLeader {
+            shard,
+            to,
+            dry_run: false,
+        };
         // A drain cannot begin while a voter is quarantined.
         cluster.start(1, operator::drain(3), None).expect("possible");
         cluster.run(80);

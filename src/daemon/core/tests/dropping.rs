@@ -47,7 +47,7 @@ impl Cluster {
             condition: Condition::Always,
             change,
         };
-        self.ask(2, Request::Write(write))
+        self.ask(2, Request::write(write, None))
     }
 
     fn drop_service(&mut self, service: &ServiceInfo, dry_run: bool) -> Result<(), WireError> {
@@ -252,7 +252,17 @@ fn a_service_that_something_needs_stays() {
         ..Settings::default()
     };
     let id = RequestId(98);
-    assert_eq!(cluster.ask(1, Request::SetSettings { settings, id }), Response::Asked);
+    assert_eq!(
+        cluster.ask(
+            1,
+            Request::SetSettings {
+                settings,
+                id,
+                dry_run: false
+            }
+        ),
+        Response::Asked
+    );
     cluster.create(1, &[]);
     let click = cluster.service("click");
     let shard = cluster.shards_of(1, "click")[0].id;
@@ -274,13 +284,21 @@ fn a_service_that_something_needs_stays() {
     let order = Order::SetRule { rule, unmet: true };
     let id = RequestId(3);
     assert!(matches!(
-        cluster.ask(1, Request::Order { order, id }),
+        cluster.ask(
+            1,
+            Request::Order {
+                order,
+                id,
+                dry_run: false
+            }
+        ),
         Response::Told(_)
     ));
     let held = Request::HoldShard {
         shard,
         for_ms: 600_000,
         id: RequestId(4),
+        dry_run: false,
     };
     assert!(matches!(cluster.ask(1, held), Response::Shard(_)));
     cluster.run(100);
@@ -296,11 +314,19 @@ fn a_service_that_something_needs_stays() {
         shard,
         for_ms: 0,
         id: RequestId(5),
+        dry_run: false,
     };
     assert!(matches!(cluster.ask(1, thaw), Response::Shard(_)));
     let (order, id) = (Order::RemoveRule("near".into()), RequestId(6));
     assert!(matches!(
-        cluster.ask(1, Request::Order { order, id }),
+        cluster.ask(
+            1,
+            Request::Order {
+                order,
+                id,
+                dry_run: false
+            }
+        ),
         Response::Told(_)
     ));
     let alone = r#"
@@ -327,6 +353,7 @@ fn a_service_that_something_needs_stays() {
         at: None,
         undoes: None,
         id: RequestId(8),
+        dry_run: false,
     };
     assert!(matches!(cluster.ask(1, start), Response::Op(_)));
     let blockers = cluster.blockers(&click);

@@ -52,6 +52,7 @@ fn changes(cluster: &Cluster) -> Vec<Request> {
         at: None,
         undoes: None,
         id,
+        dry_run: false,
     };
     let drain = |node: u64| {
         start(Goal::Drain {
@@ -59,7 +60,11 @@ fn changes(cluster: &Cluster) -> Vec<Request> {
             everything: false,
         })
     };
-    let order = |order: Order| Request::Order { order, id };
+    let order = |order: Order| Request::Order {
+        order,
+        id,
+        dry_run: false,
+    };
     let router = |hops: u8| {
         order(Order::SetRouter(RouterSettings {
             hops,
@@ -67,13 +72,16 @@ fn changes(cluster: &Cluster) -> Vec<Request> {
         }))
     };
     let write = |key: &str, condition: Condition, change: Change| {
-        Request::Write(Write {
-            service: "campaign".into(),
-            key: key.into(),
-            id,
-            condition,
-            change,
-        })
+        Request::write(
+            Write {
+                service: "campaign".into(),
+                key: key.into(),
+                id,
+                condition,
+                change,
+            },
+            None,
+        )
     };
     let put = |text: &'static str| Change::Put(Bytes::from(text));
     let service = |name: &str, replicas: u32| Request::SetService {
@@ -81,6 +89,7 @@ fn changes(cluster: &Cluster) -> Vec<Request> {
         replicas,
         sizes: ShardSizes::default(),
         id,
+        dry_run: false,
     };
     let settings = |disk_limit_percent: u32| Request::SetSettings {
         settings: Settings {
@@ -88,6 +97,7 @@ fn changes(cluster: &Cluster) -> Vec<Request> {
             ..Settings::default()
         },
         id,
+        dry_run: false,
     };
     let replace = start(Goal::Replace {
         old: NodeId(3),
@@ -127,11 +137,13 @@ fn changes(cluster: &Cluster) -> Vec<Request> {
             node: NodeId(2),
             change: NodeChange::Forget,
             id,
+            dry_run: false,
         },
         Request::ControlOp {
             op: isx_protocol::id::OpId(1),
             action: OpAction::Pause,
             id,
+            dry_run: false,
         },
         drain(2),
         drain(9),
@@ -150,10 +162,12 @@ fn a_dry_run_says_what_the_real_run_says_and_changes_nothing() {
     let is_tried = |request: &Request| {
         let dry = request.clone().to_dry_run();
         let is_tried = |dry: &Request| {
-            matches!(
+            // These are tried in the tests of services and schemas.
+            let is_other = matches!(
                 dry,
-                Request::TryWrite(_) | Request::TryChange(_) | Request::TryShard { .. }
-            )
+                Request::CreateService { .. } | Request::DropService { .. } | Request::SetSchemas { .. }
+            );
+            dry.is_dry_run() && !is_other
         };
         dry.as_ref().is_some_and(is_tried) && !request.is_dry_run()
     };
@@ -177,7 +191,9 @@ fn a_dry_run_says_what_the_real_run_says_and_changes_nothing() {
 
 fn with_id(mut request: Request, new: RequestId) -> Request {
     match &mut request {
-        Request::Write(write) => write.id = new,
+        Request::Write {
+            write, dry_run: false, ..
+        } => write.id = new,
         Request::StartOp { id, .. }
         | Request::ControlOp { id, .. }
         | Request::ChangeNode { id, .. }
@@ -207,6 +223,7 @@ fn two_of_three_nodes_are_not_drained_and_none_replaced_by_one_that_holds_its_sh
         node: NodeId(3),
         change: NodeChange::Undrain,
         id: RequestId(3),
+        dry_run: false,
     };
     assert!(matches!(cluster.ask(1, undrain), Response::Registered(_)));
     cluster.run(200);

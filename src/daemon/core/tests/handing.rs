@@ -15,7 +15,14 @@ fn no_node_is_missed_because_leaderships_moved() {
             role: Role::Viewer,
         };
         let id = RequestId(1_000 + n);
-        cluster.ask(1, Request::Order { order, id });
+        cluster.ask(
+            1,
+            Request::Order {
+                order,
+                id,
+                dry_run: false,
+            },
+        );
     }
     cluster.run(40);
     cluster.is_far = true;
@@ -23,7 +30,14 @@ fn no_node_is_missed_because_leaderships_moved() {
     for round in 0..6 {
         for shard in [cluster.campaign(), DIRECTORY_SHARD] {
             let to = NodeId(round % 3 + 1);
-            cluster.ask(1, Request::TransferLeader { shard, to });
+            cluster.ask(
+                1,
+                Request::TransferLeader {
+                    shard,
+                    to,
+                    dry_run: false,
+                },
+            );
         }
         for n in 0..30 {
             let nodes = vec![NodeId(n % 3 + 1)];

@@ -79,13 +79,22 @@ pub(super) fn send(to: &str, actions: &[&str]) -> Value {
 
 pub(super) fn pull(wait_ms: u32) -> Request {
     let handlers = HANDLERS.map(|name| HandlerName::new("campaign", name)).into();
-    Request::Pull(Box::new(Pull {
+    let pull = Box::new(Pull {
         handlers,
         max_tasks: 100,
         max_messages: 100,
         lease_ms: 1_000,
         wait_ms,
-    }))
+    });
+    Request::Pull { pull, isolates: false }
+}
+
+#[track_caller]
+pub(super) fn tasks_of(response: Response) -> Vec<Task> {
+    let InboxResponse::Assignments(all) = inner(response) else {
+        panic!()
+    };
+    all.into_iter().map(|assignment| assignment.task).collect()
 }
 
 impl App {
@@ -135,10 +144,13 @@ impl App {
 
     fn request(&mut self, key: &str, change: Change) -> Request {
         self.requests += 1;
-        Request::Write(Write {
-            id: RequestId(self.requests << 8),
-            ..Write::new("campaign", key, change)
-        })
+        Request::write(
+            Write {
+                id: RequestId(self.requests << 8),
+                ..Write::new("campaign", key, change)
+            },
+            None,
+        )
     }
 
     pub(super) fn write(&mut self, key: &str, change: Change) -> Response {
@@ -212,10 +224,7 @@ impl App {
     }
 
     pub(super) fn tasks(&mut self) -> Vec<Task> {
-        let InboxResponse::Tasks(tasks) = inner(self.cluster.ask(self.node, pull(0))) else {
-            panic!()
-        };
-        tasks
+        tasks_of(self.cluster.ask(self.node, pull(0)))
     }
 
     #[track_caller]
@@ -875,7 +884,10 @@ fn a_waiting_worker_wakes_no_shard() {
     );
     app.cluster.run(200);
     for node in 1..=3 {
-        assert_eq!(inner(app.cluster.ask(node, pull(2_000))), InboxResponse::Tasks(vec![]));
+        assert_eq!(
+            inner(app.cluster.ask(node, pull(2_000))),
+            InboxResponse::Assignments(vec![])
+        );
         assert!(
             app.cluster
                 .nodes

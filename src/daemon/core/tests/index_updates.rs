@@ -39,7 +39,15 @@ impl Cluster {
     pub(super) fn hold_shard(&mut self, shard: ShardId, for_ms: u64) {
         let id = self.fresh_id(0);
         assert!(matches!(
-            self.ask(1, Request::HoldShard { shard, for_ms, id }),
+            self.ask(
+                1,
+                Request::HoldShard {
+                    shard,
+                    for_ms,
+                    id,
+                    dry_run: false
+                }
+            ),
             Response::Shard(_)
         ));
     }
@@ -57,6 +65,7 @@ impl Indexed {
             Request::SetSettings {
                 settings,
                 id: RequestId(1),
+                dry_run: false,
             },
         );
         cluster.apply_schemas(&[SCHEMA]);
@@ -81,6 +90,7 @@ impl Indexed {
             Request::TransferLeader {
                 shard,
                 to: NodeId(node),
+                dry_run: false,
             },
         );
         self.0.run(24);
@@ -97,10 +107,13 @@ impl Indexed {
         let id = self.0.fresh_id(0);
         self.0.ask(
             1,
-            Request::Write(Write {
-                id,
-                ..Write::new("campaign", "c", change)
-            }),
+            Request::write(
+                Write {
+                    id,
+                    ..Write::new("campaign", "c", change)
+                },
+                None,
+            ),
         )
     }
 
@@ -152,7 +165,8 @@ impl Indexed {
                 1,
                 Request::Order {
                     order,
-                    id: RequestId(8)
+                    id: RequestId(8),
+                    dry_run: false
                 }
             ),
             Response::Asked
@@ -193,10 +207,13 @@ fn a_busy_shard_gathers_its_updates() {
     let mut indexed = Indexed::new();
     for n in 0..100 {
         let put = Change::Put(json!({"state": n.to_string()}).to_string().into());
-        let request = Request::Write(Write {
-            id: indexed.0.fresh_id(n),
-            ..Write::new("campaign", "c", put)
-        });
+        let request = Request::write(
+            Write {
+                id: indexed.0.fresh_id(n),
+                ..Write::new("campaign", "c", put)
+            },
+            None,
+        );
         let (session, principal) = (
             SessionId(1),
             Principal {
@@ -278,7 +295,7 @@ fn a_reclaimed_entry_does_not_come_back() {
 
 #[test]
 fn a_message_does_not_revive_an_entry_that_an_update_has_deleted() {
-    let mut indexed = Indexed::on(Cluster::at_level_2());
+    let mut indexed = Indexed::on(Cluster::at_level(2));
     indexed.set(&["a"]);
     indexed.assert_stays("a");
     indexed.0.upgrade();
@@ -289,7 +306,7 @@ fn a_message_does_not_revive_an_entry_that_an_update_has_deleted() {
 
 #[test]
 fn messages_from_before_a_finalize_precede_later_changes() {
-    let mut indexed = Indexed::on(Cluster::at_level_2());
+    let mut indexed = Indexed::on(Cluster::at_level(2));
     indexed.set(&["a"]);
     indexed.0.hold_shard(indexed.index_shard(), 60_000);
     indexed.set(&["b"]);

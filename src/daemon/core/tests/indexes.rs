@@ -115,7 +115,8 @@ fn an_index_is_unbuilt_until_somebody_says_otherwise() {
                 2,
                 Request::Order {
                     order,
-                    id: RequestId(id)
+                    id: RequestId(id),
+                    dry_run: false
                 }
             ),
             Response::Asked

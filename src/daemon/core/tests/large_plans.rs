@@ -67,6 +67,7 @@ fn a_late_plan_moves_nothing_for_a_stopped_rebalancing() {
                     op: op.id,
                     action,
                     id: RequestId(3),
+                    dry_run: false,
                 },
             );
         });

@@ -25,9 +25,12 @@ impl App {
     }
 
     pub(super) fn assignments(&mut self) -> Vec<Assignment> {
-        let Request::Pull(pull) = pull(0) else { panic!() };
-        let request = Request::PullAssignments { pull, isolates: true };
-        inner(self.cluster.ask(self.node, request)).into_assignments().unwrap()
+        let Request::Pull { pull, .. } = pull(0) else { panic!() };
+        let request = Request::Pull { pull, isolates: true };
+        let InboxResponse::Assignments(all) = inner(self.cluster.ask(self.node, request)) else {
+            panic!()
+        };
+        all
     }
 
     /// The keys of all tasks that are handed out within so many pulls.
@@ -38,7 +41,14 @@ impl App {
     fn move_leader(&mut self, key: &str) {
         let shard = self.cluster.holder(key).id;
         let to = NodeId(self.cluster.leader_node(shard).0 % 3 + 1);
-        self.cluster.ask(1, Request::TransferLeader { shard, to });
+        self.cluster.ask(
+            1,
+            Request::TransferLeader {
+                shard,
+                to,
+                dry_run: false,
+            },
+        );
         self.cluster.run(8);
         assert_eq!(self.cluster.leader_node(shard), to);
     }

@@ -1,27 +1,25 @@
-//! Finalizing, and what level 2 changes.
+//! Finalizing, and how older data reaches the served level.
 use super::*;
-use isx_protocol::level::{BASE, NEWEST, is_estimate};
+use isx_protocol::level::{NEWEST, SERVED};
 use isx_protocol::operator::Order;
 use isx_state::directory::{Directory, DirectoryCommand};
 use isx_state::limits::HEAD_REQUESTS_MAX;
 
 impl Cluster {
-    /// Three nodes, of which the last has a level 1 binary.
-    pub(super) fn mixed() -> Self {
+    /// Three nodes, of which the last has a binary of the previous release.
+    fn mixed() -> Self {
         let mut cluster = Self::with(3, true);
-        for (node, level) in [(1, NEWEST), (2, NEWEST), (3, BASE)] {
+        for (node, level) in [(1, NEWEST), (2, NEWEST), (3, SERVED)] {
             cluster.install(node, level);
         }
         cluster.run(200);
         cluster
     }
 
-    /// Three nodes, of which the last has a level 2 binary.
-    pub(super) fn at_level_2() -> Self {
+    /// Three nodes that store the data of an older release.
+    pub(super) fn at_level(level: u32) -> Self {
         let mut cluster = Self::with(3, true);
-        for (node, level) in [(1, NEWEST), (2, NEWEST), (3, 2)] {
-            cluster.install(node, level);
-        }
+        (1..=3).for_each(|node| cluster.install(node, level));
         cluster
     }
 
@@ -40,7 +38,8 @@ impl Cluster {
     }
 
     pub(super) fn upgrade(&mut self) {
-        self.install(3, NEWEST);
+        (1..=3).for_each(|node| self.install(node, NEWEST));
+        self.run(2);
         assert_eq!(self.finalize(), Response::Asked);
         self.assert_levels(NEWEST);
     }
@@ -69,7 +68,7 @@ impl Cluster {
                 .iter()
                 .find(|replica| replica.shard.id == shard)
                 .unwrap();
-            (replica.entities, replica.bytes, is_estimate(&status, replica))
+            (replica.entities, replica.bytes, replica.is_estimate)
         });
         assert_eq!(all, [all[0]; 3]);
         all[0]
@@ -78,17 +77,24 @@ impl Cluster {
 
 fn finalize() -> Request {
     let (order, id) = (Order::Finalize { level: NEWEST }, RequestId(1));
-    Request::Order { order, id }
+    Request::Order {
+        order,
+        id,
+        dry_run: false,
+    }
 }
 
 fn write(id: u128, key: &str, change: Change) -> Request {
-    Request::Write(Write {
-        service: "campaign".into(),
-        key: key.into(),
-        id: RequestId(id),
-        condition: Condition::Always,
-        change,
-    })
+    Request::write(
+        Write {
+            service: "campaign".into(),
+            key: key.into(),
+            id: RequestId(id),
+            condition: Condition::Always,
+            change,
+        },
+        None,
+    )
 }
 
 #[track_caller]
@@ -127,30 +133,70 @@ fn only_an_order_that_every_member_can_follow_raises_the_level() {
     assert!(refusal(cluster.finalize()).contains("n3 is down"));
     cluster.nodes.insert(NodeId(3), away);
     cluster.run(200);
-    cluster.assert_levels(BASE);
+    cluster.assert_levels(SERVED);
     cluster.upgrade();
     assert_eq!(cluster.finalize(), Response::Asked);
 }
 
 #[test]
-fn a_cluster_at_level_two_keeps_its_features_and_finalizes_without_a_recount() {
-    let mut cluster = Cluster::with(3, true);
-    (1..=3).for_each(|node| cluster.install(node, 2));
+fn level_two_rises_without_an_order_or_a_recount() {
+    let mut cluster = Cluster::at_level(2);
     cluster.run(200);
-    cluster.install(1, NEWEST);
-    cluster.install(2, NEWEST);
-    assert!(refusal(cluster.finalize()).contains("n3 runs an older isxd"));
-    cluster.assert_levels(2);
     assert!(!is_repeat(cluster.put_chosen(1, 1, "a")));
-    cluster.install(3, NEWEST);
-    assert_eq!(cluster.ask(1, finalize()), Response::Asked);
+    cluster.assert_levels(2);
+    (1..=3).for_each(|node| cluster.install(node, NEWEST));
     for _ in 0..40 {
         cluster.run(1);
         let mut replicas = cluster.nodes.values().flat_map(|(node, _)| node.replicas());
         assert!(replicas.all(|replica| !replica.needs_recount()));
     }
-    cluster.assert_levels(NEWEST);
+    cluster.assert_levels(SERVED);
     assert!(is_repeat(cluster.put_chosen(3, 1, "a")));
+}
+
+#[test]
+fn a_dead_member_does_not_keep_older_data_from_being_served() {
+    for level in [1, 2] {
+        let mut cluster = Cluster::at_level(level);
+        cluster.run(200);
+        cluster.nodes.remove(&NodeId(3));
+        (1..=2).for_each(|node| cluster.install(node, NEWEST));
+        cluster.run(200);
+        cluster.assert_levels(SERVED);
+        assert_eq!(cluster.directory().level(), SERVED);
+        assert!(refusal(cluster.finalize()).contains("n3 is down"));
+    }
+}
+
+#[test]
+fn the_level_precedes_a_command_that_arrives_before_the_next_tick() {
+    let mut cluster = Cluster::at_level(1);
+    cluster.run(200);
+    assert!(!is_repeat(cluster.put_chosen(1, 1, "a")));
+    (1..=3).for_each(|node| cluster.install(node, NEWEST));
+    let shard = cluster.holder("a").id;
+    let leader = cluster.leader_node(shard);
+    let before = cluster.now;
+    assert!(!is_repeat(cluster.put_chosen(leader.0, 2, "a")));
+    assert_eq!(cluster.now, before, "no tick has proposed the level");
+    let mut replicas = cluster.nodes[&leader].0.replicas();
+    assert_eq!(
+        replicas.find(|replica| replica.shard.id == shard).unwrap().level(),
+        SERVED
+    );
+}
+
+#[test]
+fn the_directory_answers_operators_only_at_the_served_level() {
+    let mut cluster = Cluster::at_level(1);
+    cluster.run(200);
+    (1..=3).for_each(|node| cluster.install(node, NEWEST));
+    assert!(refusal(cluster.ask(1, super::commits::set_schema())).contains("raising its feature level"));
+    cluster.run(2);
+    assert!(matches!(
+        cluster.ask(1, super::commits::set_schema()),
+        Response::Schemas(_)
+    ));
 }
 
 #[test]
@@ -160,7 +206,7 @@ fn the_level_waits_for_durable_fences() {
     cluster.holds_checkpoints = true;
     assert_eq!(cluster.finalize(), Response::Asked);
     for node in 1..=3 {
-        assert!(cluster.nodes.values().all(|(node, _)| node.levels().active == BASE));
+        assert!(cluster.nodes.values().all(|(node, _)| node.levels().active == SERVED));
         cluster.inbox.push_back((NodeId(node), Input::Checkpointed));
         cluster.run(40);
     }
@@ -170,7 +216,7 @@ fn the_level_waits_for_durable_fences() {
 #[test]
 fn a_member_that_joined_after_the_fences_keeps_the_level_down() {
     let (_, mut rows) = Cluster::mixed().nodes.remove(&NodeId(1)).unwrap();
-    for (fenced, expected) in [(2, BASE), (3, NEWEST)] {
+    for (fenced, expected) in [(2, SERVED), (3, NEWEST)] {
         let (level, fenced) = (NEWEST, (1..=fenced).map(NodeId).collect());
         let command = DirectoryCommand::Level { level, fenced };
         Directory::load(&rows).unwrap().apply(&command, 0, &mut rows);
@@ -179,13 +225,11 @@ fn a_member_that_joined_after_the_fences_keeps_the_level_down() {
 }
 
 #[test]
-fn chosen_ids_are_written_once_at_level_two() {
+fn chosen_ids_are_written_once() {
     for prefix in [0, 7 << 64] {
         let id = |number: u128| prefix | number << 32 | 0xc1;
         let mut cluster = Cluster::mixed();
         assert!(!is_repeat(cluster.put_chosen(1, id(900), "a")));
-        let refusals = [1, 2, 3].map(|node| refusal(cluster.put_chosen(node, id(1), "b")));
-        assert!(refusals.concat().contains("`isxctl upgrade finalize`"), "{refusals:?}");
         cluster.upgrade();
         assert!(is_repeat(cluster.put_chosen(1, id(900), "a")));
         for repeated in [false, true] {
@@ -198,23 +242,16 @@ fn chosen_ids_are_written_once_at_level_two() {
 }
 
 #[test]
-fn a_level_one_client_can_choose_ids_of_64_bits() {
-    let mut cluster = Cluster::new(3);
-    cluster.run(80);
-    assert!(!is_repeat(cluster.put(1, 0x9000_0000_0000_00c1, "a")));
-    assert!(!is_repeat(cluster.put(1, 0x1000_0000_0000_00c1, "b")));
-}
-
-#[test]
-fn totals_are_estimates_after_a_split_until_level_two() {
-    let mut cluster = Cluster::mixed();
+fn the_halved_totals_of_level_one_are_recounted() {
+    let mut cluster = Cluster::at_level(1);
+    cluster.run(200);
     for key in ["a", "b", "c", "z"] {
         cluster.put_chosen(1, 1, key);
     }
     cluster.run(5);
     assert_eq!(cluster.totals("a"), (4, 12, false));
     cluster.split("m", 1_000);
-    assert_eq!([cluster.totals("a"), cluster.totals("z")], [(2, 6, true); 2]);
+    assert_eq!([cluster.totals("a").0, cluster.totals("z").0], [2, 2]);
     cluster.upgrade();
     assert_eq!(
         [cluster.totals("a"), cluster.totals("z")],
@@ -244,57 +281,4 @@ fn a_recount_follows_writes_on_both_sides_of_its_scan() {
     cluster.run(500);
     assert_eq!(cluster.totals("100"), (389, 389 * 5 + 5, false));
     assert_eq!(cluster.totals("499"), (10, 50, false));
-}
-
-#[test]
-fn commits_and_their_schemas_need_level_2() {
-    let mut cluster = Cluster::mixed();
-    let commit = write(9, "a", Change::Commit(isx_protocol::commit::Commit::new().put("{}")));
-    let requests = [
-        commit.clone().to_dry_run().unwrap(),
-        commit,
-        super::commits::set_schema(),
-    ];
-    for request in &requests {
-        assert!(refusal(cluster.ask(1, request.clone())).contains("isxctl upgrade finalize"));
-    }
-    cluster.upgrade();
-    for request in requests {
-        let response = cluster.ask(1, request);
-        assert!(
-            matches!(response, Response::Written(_) | Response::Schemas(_)),
-            "{response:?}"
-        );
-    }
-}
-
-#[test]
-fn a_schema_is_retried_while_its_level_is_being_committed() {
-    let mut cluster = Cluster::mixed();
-    let leader = cluster.leader_node(isx_protocol::id::DIRECTORY_SHARD);
-    let refusal = |cluster: &mut Cluster| {
-        let schema = isx_protocol::schema::bundle::NewSchema {
-            service: "campaign".into(),
-            text: "service = \"campaign\"\n[handler.run]".into(),
-            expected: 0,
-        };
-        let request = Request::SetSchemas {
-            schemas: vec![schema],
-            allow_breaking: false,
-            because: String::new(),
-            dry_run: true,
-            id: RequestId(2),
-        };
-        match cluster.ask(leader.0, request) {
-            Response::Error(error) => Some(error.code),
-            _ => None,
-        }
-    };
-    assert_eq!(refusal(&mut cluster), Some(Code::ProtocolVersion));
-    cluster.install(3, NEWEST);
-    cluster.is_far = true;
-    assert_eq!(cluster.ask(leader.0, finalize()), Response::Asked);
-    let mut codes = Vec::from_iter((0..200).map(|_| refusal(&mut cluster)));
-    codes.dedup();
-    assert_eq!(codes, [Some(Code::ProtocolVersion), Some(Code::NotServing), None]);
 }

@@ -144,7 +144,14 @@ fn transfer_after_a_read(cluster: &mut Cluster, key: &str) -> NodeId {
     let to = NodeId(from.0 % 3 + 1);
     let shard = cluster.map_of(from.0).find(&Position::new("campaign", key)).unwrap().id;
     assert_eq!(
-        cluster.ask(from.0, Request::TransferLeader { shard, to }),
+        cluster.ask(
+            from.0,
+            Request::TransferLeader {
+                shard,
+                to,
+                dry_run: false
+            }
+        ),
         Response::Asked
     );
     cluster.run(8);

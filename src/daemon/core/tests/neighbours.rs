@@ -164,7 +164,14 @@ fn a_node_learns_the_new_leaders_of_far_shards() {
         .map(|replica| replica.node)
         .find(|node| node.0 != leader)
         .unwrap();
-    cluster.ask(leader, Request::TransferLeader { shard: shard.id, to });
+    cluster.ask(
+        leader,
+        Request::TransferLeader {
+            shard: shard.id,
+            to,
+            dry_run: false,
+        },
+    );
     cluster.run(80);
     assert_eq!(cluster.map_of(6).leader(shard.id).map(|(_, node)| node), Some(to));
     assert!(!cluster.wants(6, to.0));

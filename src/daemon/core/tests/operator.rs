@@ -34,7 +34,14 @@ impl Cluster {
 
     pub(super) fn order(&mut self, id: u128, order: Order) -> Response {
         let id = RequestId(id);
-        self.ask(2, Request::Order { order, id })
+        self.ask(
+            2,
+            Request::Order {
+                order,
+                id,
+                dry_run: false,
+            },
+        )
     }
 
     pub(super) fn start(&mut self, id: u128, goal: Goal, at: Option<u64>) -> Result<Op, WireError> {
@@ -46,6 +53,7 @@ impl Cluster {
             at,
             undoes: None,
             id: RequestId(id),
+            dry_run: false,
         };
         match self.ask(3, request) {
             Response::Op(op) => Ok(*op),
@@ -232,6 +240,7 @@ fn a_split_is_an_operation_and_can_be_taken_back() {
         at: None,
         undoes: Some(op.id),
         id: RequestId(4),
+        dry_run: false,
     };
     let Response::Op(undo) = cluster.ask(1, undo) else {
         panic!()
@@ -296,7 +305,17 @@ fn fewer_copies_are_taken_away_and_more_are_refused_where_nobody_can_hold_them()
         ..Settings::default()
     };
     let id = RequestId(99);
-    assert_eq!(cluster.ask(1, Request::SetSettings { settings, id }), Response::Asked);
+    assert_eq!(
+        cluster.ask(
+            1,
+            Request::SetSettings {
+                settings,
+                id,
+                dry_run: false
+            }
+        ),
+        Response::Asked
+    );
     let of = Scope::Shard(cluster.campaign());
     let copies = |replicas: Option<u32>| Goal::SetReplicas {
         of: of.clone(),
@@ -378,7 +397,14 @@ fn a_pin_holds_the_lead_until_it_runs_out() {
         .find(|&node| node != to)
         .expect("three");
     assert_eq!(
-        cluster.ask(1, Request::TransferLeader { shard, to: away }),
+        cluster.ask(
+            1,
+            Request::TransferLeader {
+                shard,
+                to: away,
+                dry_run: false
+            }
+        ),
         Response::Asked
     );
     cluster.run(160);
@@ -652,7 +678,15 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
     let shard = cluster.campaign();
     let freeze = |cluster: &mut Cluster, for_ms: u64, id: u128| {
         let id = RequestId(id);
-        cluster.ask(2, Request::HoldShard { shard, for_ms, id })
+        cluster.ask(
+            2,
+            Request::HoldShard {
+                shard,
+                for_ms,
+                id,
+                dry_run: false,
+            },
+        )
     };
     let code = |response: Response| match response {
         Response::Error(error) => {
@@ -707,6 +741,7 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
         shard: DIRECTORY_SHARD,
         for_ms: 1_000,
         id: RequestId(11),
+        dry_run: false,
     };
     assert_eq!(code(cluster.ask(1, directory)), Some(Code::BadRequest));
     assert_eq!(code(freeze(&mut cluster, u64::MAX, 12)), Some(Code::BadRequest));
@@ -757,6 +792,7 @@ fn a_shard_that_is_being_merged_is_not_frozen_for_an_operator() {
                 shard,
                 for_ms,
                 id: RequestId(4),
+                dry_run: false,
             },
         );
         assert!(
@@ -794,6 +830,7 @@ fn small_neighbours_become_one_by_themselves_and_no_fewer_than_wanted() {
         replicas: 3,
         sizes,
         id: RequestId(2),
+        dry_run: false,
     };
     let set = cluster.ask(1, set);
     assert!(!matches!(set, Response::Error(_)), "{set:?}");
@@ -824,7 +861,17 @@ fn a_drain_is_not_over_while_the_node_leads_something_that_nobody_has_heard_of()
             .find(|&node| NodeId(node) != leader && !cluster.nodes[&NodeId(node)].0.group.shards.lead_directory())
             .expect("one of three");
         let to = NodeId(node);
-        assert_eq!(cluster.ask(1, Request::TransferLeader { shard, to }), Response::Asked);
+        assert_eq!(
+            cluster.ask(
+                1,
+                Request::TransferLeader {
+                    shard,
+                    to,
+                    dry_run: false
+                }
+            ),
+            Response::Asked
+        );
         cluster.run(ticks);
         let op = cluster.start(7, drain(node), None).expect("begun");
         let over = (0..2_000).any(|_| cluster.op(&op).op.state.is_over());
@@ -920,7 +967,15 @@ fn no_node_is_in_maintenance_for_ever() {
     let mut until = |id, until_ms| {
         let change = NodeChange::Maintenance(until_ms);
         let (node, id) = (NodeId(2), RequestId(id));
-        match cluster.ask(1, Request::ChangeNode { node, change, id }) {
+        match cluster.ask(
+            1,
+            Request::ChangeNode {
+                node,
+                change,
+                id,
+                dry_run: false,
+            },
+        ) {
             Response::Error(error) => Some(error.code),
             _ => None,
         }
@@ -945,6 +1000,7 @@ fn of_two_leaves_that_are_unsafe_together_one_is_refused() {
             at: None,
             undoes: None,
             id,
+            dry_run: false,
         };
         let principal = Principal {
             role: Role::Admin,

@@ -1,8 +1,7 @@
 //! A node of a large cluster knows its own shards, and reaches everything else without talking to all nodes.
-use super::handlers::{App, commit, inner, pull, send};
+use super::handlers::{App, commit, pull, send};
 use super::*;
 use isx_protocol::id::DIRECTORY_SHARD;
-use isx_protocol::inbox::InboxResponse;
 use isx_protocol::operator::Order;
 use isx_protocol::quota::QuotaChange;
 use isx_protocol::shard_map::{MapView, ShardDescriptor, ShardMap};
@@ -78,6 +77,7 @@ fn only_the_directory_says_that_a_shard_does_not_exist() {
             Request::TransferLeader {
                 shard: ShardId(shard),
                 to,
+                dry_run: false,
             },
         );
         let Response::Error(error) = answer else {
@@ -111,9 +111,7 @@ fn a_worker_gets_far_work_without_dialling_all_nodes() {
     let neighbours = peers_of(&app.cluster, NODE);
     app.call("10x", "add");
     app.node = NODE;
-    let InboxResponse::Tasks(tasks) = inner(app.cluster.ask(NODE, pull(3_000))) else {
-        panic!()
-    };
+    let tasks = super::handlers::tasks_of(app.cluster.ask(NODE, pull(3_000)));
     assert_eq!(Vec::from_iter(tasks.iter().map(|task| task.key.as_str())), ["10x"]);
     assert_eq!(peers_of(&app.cluster, NODE).len(), neighbours.len() + 1);
 }
@@ -200,6 +198,7 @@ fn far_nodes_share_a_rate_through_the_directory() {
             Request::Order {
                 order,
                 id: RequestId(id << 8),
+                dry_run: false,
             },
         );
     }

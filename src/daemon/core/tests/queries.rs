@@ -293,7 +293,7 @@ fn check_queries(cluster: &Cluster, entities: &BTreeMap<String, Model>, round: u
 #[test]
 fn queries_return_what_a_scan_returns_while_indexes_convert() {
     let mut rng = fastrand::Rng::with_seed(55);
-    let (mut cluster, mut entities) = (Cluster::at_level_2(), BTreeMap::new());
+    let (mut cluster, mut entities) = (Cluster::at_level(2), BTreeMap::new());
     cluster.run(200);
     cluster.apply_schemas(&[SCHEMA]);
     cluster.until_rebuilt();
@@ -441,6 +441,7 @@ fn an_entity_is_ranked_by_its_document_while_its_new_entry_is_on_its_way() {
         shard,
         for_ms: 60_000,
         id: RequestId(1),
+        dry_run: false,
     };
     assert!(matches!(cluster.ask(1, freeze), Response::Shard(_)));
     cluster.write_all("campaign", [("c1".to_owned(), ad(9_000))]);

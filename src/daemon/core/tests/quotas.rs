@@ -21,7 +21,14 @@ impl App {
     pub(super) fn order(&mut self, order: Order) -> Response {
         self.requests += 1;
         let id = RequestId(self.requests << 8);
-        let answer = self.cluster.ask(1, Request::Order { order, id });
+        let answer = self.cluster.ask(
+            1,
+            Request::Order {
+                order,
+                id,
+                dry_run: false,
+            },
+        );
         self.cluster.run(REPORTED);
         answer
     }
@@ -104,7 +111,15 @@ fn a_retry_of_a_write_that_filled_the_quota_gets_its_answer() {
     let document = json!({"text": "x".repeat(2_000)}).to_string();
     let write = Write::new("campaign", "large", Change::Put(document.into()));
     for is_repeat in [false, true] {
-        let answer = app.cluster.ask(1, Request::ChosenIdWrite(write.clone(), None));
+        let answer = app.cluster.ask(
+            1,
+            Request::Write {
+                write: write.clone(),
+                trace: None,
+                has_chosen_id: true,
+                dry_run: false,
+            },
+        );
         assert!(
             matches!(&answer, Response::Written(written) if written.repeated == is_repeat),
             "{answer:?}"
@@ -143,7 +158,14 @@ fn a_service_stays_full_while_the_directory_changes_its_leader() {
     let (shard, old) = (DIRECTORY_SHARD, app.cluster.leader_node(DIRECTORY_SHARD));
     let to = NodeId(old.0 % 3 + 1);
     assert_eq!(
-        app.cluster.ask(1, Request::TransferLeader { shard, to }),
+        app.cluster.ask(
+            1,
+            Request::TransferLeader {
+                shard,
+                to,
+                dry_run: false
+            }
+        ),
         Response::Asked
     );
     for _ in 0..2 * REPORTED {

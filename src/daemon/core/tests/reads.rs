@@ -13,6 +13,7 @@ use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch, 
 use isx_protocol::history::{At, EntryId, Revision};
 use isx_protocol::inbox::{self, InboxQuery, InboxResponse, Origin};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, message_rest, row_key, work_key};
+use isx_protocol::request::{ChangeContent, ListContent};
 use isx_protocol::sample::names_of;
 use isx_protocol::schema::rebuild::{Cursor, Pass, RebuildStep, links_name};
 use isx_protocol::tentative::LEDGER_ITEMS_MAX;
@@ -221,7 +222,7 @@ fn questions(name: &str) -> Vec<Request> {
         from,
         to: to.clone(),
         limit,
-        documents,
+        content: ListContent::with_documents(documents),
     };
     let ledger = |from: Position, to: Position| Request::Ledger {
         from,
@@ -252,7 +253,7 @@ fn questions(name: &str) -> Vec<Request> {
             after: Some(1),
         }],
         limit: 512,
-        documents,
+        content: ChangeContent::with_documents(documents),
         wait_ms: 0,
     };
     match name {
@@ -284,7 +285,6 @@ fn questions(name: &str) -> Vec<Request> {
             key,
             id: RequestId(1),
         }],
-        "Operations" => vec![Request::Operations { service, key }],
         "Reservations" => vec![Request::Reservations {
             service,
             key,
@@ -302,11 +302,11 @@ fn questions(name: &str) -> Vec<Request> {
             ledger(at("b-000001"), at("b-000001").successor()),
         ],
         "Changes" => vec![changes(start.clone(), false), changes(at("b"), true)],
-        "Scan" => Vec::from([false, true].map(|backward| Request::Scan {
+        "Scan" => Vec::from([false, true].map(|backward| Request::List {
             from: start.clone(),
             to: to.clone(),
             limit: 10_000,
-            backward,
+            content: ListContent::Candidates { backward },
         })),
         "Rebuild" => Vec::from([Pass::Settle, Pass::Resend].map(|pass| {
             Request::Rebuild(Box::new(RebuildStep {
@@ -363,7 +363,8 @@ fn questions(name: &str) -> Vec<Request> {
             user: Some("nobody".into()),
             cascades: true,
         }))],
-        "Versions" => vec![Request::Versions {
+        "Versions" => vec![Request::Changes {
+            content: ChangeContent::Versions,
             ranges: vec![Since {
                 range: KeyRange::all_of("campaign"),
                 after: Some(1),
@@ -371,7 +372,7 @@ fn questions(name: &str) -> Vec<Request> {
             limit: u32::MAX,
             wait_ms: 0,
         }],
-        "TryWrite" => vec![Request::TryWrite(Write {
+        "TryWrite" => vec![Request::try_write(Write {
             service,
             key,
             id: RequestId(1),
@@ -386,9 +387,16 @@ fn questions(name: &str) -> Vec<Request> {
 fn next_of(request: &Request, response: &Response) -> Option<Request> {
     let mut request = request.clone();
     match (&mut request, response) {
-        (Request::Scan { to, backward: true, .. }, Response::Listed { next, .. }) => *to = next.clone()?,
+        (
+            Request::List {
+                to,
+                content: ListContent::Candidates { backward: true },
+                ..
+            },
+            Response::Listed { next, .. },
+        ) => *to = next.clone()?,
         (Request::Rebuild(step), Response::Rebuild { next, .. }) => step.cursor.row = next.clone()?,
-        (Request::List { from, .. } | Request::Scan { from, .. }, Response::Listed { next, .. }) => {
+        (Request::List { from, .. }, Response::Listed { next, .. }) => {
             let next = next.clone()?;
             assert!(*from < next, "{next} is not behind {from}");
             *from = next;
@@ -437,7 +445,7 @@ fn next_of(request: &Request, response: &Response) -> Option<Request> {
             (Request::SearchHistory(search), HistoryResponse::Found(page)) => {
                 (search.from, search.resume) = page.next.clone()?
             }
-            (Request::Versions { ranges, .. }, HistoryResponse::Versions(changed, _)) => match changed.at == HISTORY {
+            (Request::Changes { ranges, .. }, HistoryResponse::Versions(changed, _)) => match changed.at == HISTORY {
                 true if changed.range.end == ranges[0].range.end => return None,
                 true => ranges[0].range.start = changed.range.end.clone(),
                 // No entity follows the one with many versions, so its place can stand for the rest.
@@ -479,7 +487,11 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
         ..Default::default()
     }));
     let reads = Request::CALLS.iter().filter(|call| call.kind == Kind::Read);
-    for request in reads.flat_map(|call| questions(call.name)) {
+    for request in reads
+        .map(|call| call.name)
+        .chain(["Scan", "Versions", "TryWrite"])
+        .flat_map(questions)
+    {
         let name = request.call().name;
         let (mut next, mut pages, mut found) = (Some(request), 0, 0);
         while let Some(request) = next {

@@ -23,11 +23,25 @@ impl Cluster {
             ..Settings::default()
         };
         let id = RequestId(1);
-        cluster.ask(1, Request::SetSettings { settings, id });
+        cluster.ask(
+            1,
+            Request::SetSettings {
+                settings,
+                id,
+                dry_run: false,
+            },
+        );
         let shards: Vec<ShardId> = cluster.map_of(1).shards().map(|shard| shard.id).collect();
         for &shard in &shards {
             let to = NodeId(1);
-            cluster.ask(1, Request::TransferLeader { shard, to });
+            cluster.ask(
+                1,
+                Request::TransferLeader {
+                    shard,
+                    to,
+                    dry_run: false,
+                },
+            );
         }
         cluster.run(100);
         assert_eq!(
@@ -149,6 +163,7 @@ fn a_rebalancing_names_a_drained_node_and_refills_it_within_the_cooldown() {
                 node: NodeId(node),
                 change: NodeChange::Undrain,
                 id: RequestId(id + 2),
+                dry_run: false,
             },
         );
         let result = cluster.complete(id + 3, Goal::Rebalance);
@@ -213,6 +228,7 @@ fn a_cancelled_operation_does_not_count_its_steps_as_done() {
             op: op.id,
             action: OpAction::Cancel,
             id: RequestId(2),
+            dry_run: false,
         },
     );
     let shown = cluster.op(&op);
@@ -281,14 +297,38 @@ fn a_pause_also_holds_the_queued_moves() {
     let (mut cluster, op) = Cluster::draining_shards_of(100 << 20);
     let tasks = cluster.directory().ledger.tasks.clone();
     let (action, id) = (OpAction::Pause, RequestId(2));
-    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    cluster.ask(
+        1,
+        Request::ControlOp {
+            op: op.id,
+            action,
+            id,
+            dry_run: false,
+        },
+    );
     // A faster pace would have room for more.
     let (action, id) = (OpAction::SetPace(isx_protocol::op::Pace::Fast), RequestId(3));
-    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    cluster.ask(
+        1,
+        Request::ControlOp {
+            op: op.id,
+            action,
+            id,
+            dry_run: false,
+        },
+    );
     cluster.run(40);
     assert_eq!(cluster.directory().ledger.tasks, tasks);
     let (action, id) = (OpAction::Resume, RequestId(4));
-    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    cluster.ask(
+        1,
+        Request::ControlOp {
+            op: op.id,
+            action,
+            id,
+            dry_run: false,
+        },
+    );
     cluster.run(40);
     assert!(cluster.directory().ledger.tasks.len() > tasks.len());
 }
@@ -334,7 +374,14 @@ fn a_merge_gets_rid_of_a_stray_learner() {
         },
         RequestId(1),
     );
-    cluster.ask(1, Request::SetSettings { settings, id });
+    cluster.ask(
+        1,
+        Request::SetSettings {
+            settings,
+            id,
+            dry_run: false,
+        },
+    );
     let left = cluster.campaign();
     let right = cluster.split_service("campaign", "m");
     cluster.run(100);
@@ -453,7 +500,14 @@ fn the_directory_lists_a_replica_before_it_votes() {
     let to = (1..=4).map(NodeId).find(|node| !holders.contains(node)).unwrap();
     let conductor = cluster.leader_node(isx_protocol::id::DIRECTORY_SHARD);
     let others = Vec::from_iter(holders.into_iter().filter(|&node| node != conductor));
-    cluster.ask(1, Request::TransferLeader { shard, to: others[0] });
+    cluster.ask(
+        1,
+        Request::TransferLeader {
+            shard,
+            to: others[0],
+            dry_run: false,
+        },
+    );
     cluster.wait_for(|cluster| cluster.leader_node(shard) == others[0]);
     cluster
         .start(

@@ -5,7 +5,7 @@ use isx_protocol::change::Since;
 use isx_protocol::commit::Commit;
 use isx_protocol::key::RowKind;
 use isx_protocol::operator::Order;
-use isx_protocol::request::Written;
+use isx_protocol::request::{ChangeContent, Written};
 use isx_state::budget::Budgeted;
 use serde_json::{Value, json};
 
@@ -28,7 +28,8 @@ impl Service {
                 1,
                 Request::Order {
                     order,
-                    id: RequestId(8)
+                    id: RequestId(8),
+                    dry_run: false
                 }
             ),
             Response::Asked
@@ -48,7 +49,7 @@ impl Service {
             condition: Condition::Always,
             change,
         };
-        match self.cluster.ask(1, Request::Write(write)) {
+        match self.cluster.ask(1, Request::write(write, None)) {
             Response::Written(written) => written,
             other => panic!("{other:?}"),
         }
@@ -191,7 +192,7 @@ fn a_watcher_that_may_have_missed_a_delete_must_start_again() {
             Request::Changes {
                 ranges,
                 limit: 10,
-                documents: false,
+                content: ChangeContent::Keys,
                 wait_ms: 0,
             },
         ) {

@@ -60,7 +60,7 @@ fn each_kind_of_refusal_is_parked_and_can_be_retried_or_skipped() {
 
 #[test]
 fn a_sender_can_opt_out_and_level_2_parks_nothing() {
-    let level_2 = App::with(Cluster::at_level_2(), SCHEMA);
+    let level_2 = App::with(Cluster::at_level(2), SCHEMA);
     for (mut app, parked) in [
         (app("drop_refused = ['*']"), 0),
         (app("drop_refused = ['campaign.*']"), 0),

@@ -97,7 +97,15 @@ impl App {
         let mut batches = Vec::new();
         loop {
             let (ranges, wait_ms) = (cursor.since(cursor.scope()), 0);
-            let answer = self.cluster.ask(1, Request::Versions { ranges, limit, wait_ms });
+            let answer = self.cluster.ask(
+                1,
+                Request::Changes {
+                    ranges,
+                    limit,
+                    content: isx_protocol::request::ChangeContent::Versions,
+                    wait_ms,
+                },
+            );
             assert!(codec::length(&answer) < codec::FRAME_BYTES_MAX);
             let (changed, items) = answer.into_changes().unwrap();
             cursor.took(&changed);
@@ -261,7 +269,15 @@ fn a_full_disk_refuses_deletes_until_history_is_off() {
     app.cluster.split_position(Position::new("campaign", "m"), 1);
     app.cluster.run(200);
     let (shard, for_ms, id) = (ShardId(1), 5_000, RequestId(50));
-    app.cluster.ask(1, Request::HoldShard { shard, for_ms, id });
+    app.cluster.ask(
+        1,
+        Request::HoldShard {
+            shard,
+            for_ms,
+            id,
+            dry_run: false,
+        },
+    );
     app.commit(
         "parent",
         json!({"send": [{"to": "campaign/child", "action": "delete"}]}),

@@ -299,6 +299,7 @@ fn a_map_proves_nothing_unless_its_sender_holds_the_directory() {
         node: NodeId(liar),
         change: NodeChange::Forget,
         id: RequestId(2),
+        dry_run: false,
     };
     let forgotten = cluster.insist(forget);
     assert!(matches!(forgotten, Response::Registered(_)), "{forgotten:?}");
@@ -432,6 +433,7 @@ fn a_node_that_has_left_is_nobody_at_one_that_restarts() {
             node: gone,
             change: NodeChange::Forget,
             id: RequestId(1),
+            dry_run: false,
         };
         assert!(matches!(cluster.insist(forget), Response::Registered(_)));
         cluster.run(400);

@@ -37,6 +37,7 @@ impl Cluster {
         let response = self.as_operator(Request::Order {
             order,
             id: RequestId(u128::from(self.now.0) << 8),
+            dry_run: false,
         });
         assert!(!matches!(response, Response::Error(_)), "{response:?}");
     }
@@ -74,7 +75,6 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
         Request::Get { service, key }
         | Request::History { service, key }
         | Request::Retained { service, key, .. }
-        | Request::Operations { service, key }
         | Request::Children { service, key, .. }
         | Request::ShowPair { service, key, .. }
         | Request::Activities { service, key, .. }
@@ -85,20 +85,14 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
             (*service, *key) = (at_service.into(), at_key.into());
         }
         Request::List { from, to, .. }
-        | Request::Scan { from, to, .. }
         | Request::Ledger { from, to, .. }
         | Request::ListInboxes { from, to, .. }
         | Request::ListActivities { from, to, .. } => {
             (*from, *to) = (range.start, range.end);
         }
         Request::SearchHistory(search) => (search.from, search.to) = (range.start, range.end),
-        Request::Changes { ranges, wait_ms, .. } | Request::Versions { ranges, wait_ms, .. } => {
-            (*ranges, *wait_ms) = (vec![Since { range, after: None }], 0)
-        }
-        Request::Write(write)
-        | Request::TryWrite(write)
-        | Request::TracedWrite(write, _)
-        | Request::ChosenIdWrite(write, _) => {
+        Request::Changes { ranges, wait_ms, .. } => (*ranges, *wait_ms) = (vec![Since { range, after: None }], 0),
+        Request::Write { write, .. } => {
             (write.service, write.key) = (at_service.into(), at_key.into());
             match &mut write.change {
                 Change::Post(_) | Change::Reindex { .. } => return Needs::WholeService,
@@ -122,7 +116,7 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
                 _ => {}
             }
         }
-        Request::Pull(pull) | Request::PullAssignments { pull, .. } => {
+        Request::Pull { pull, .. } => {
             pull.handlers = vec![HandlerName::new(at_service, "work")];
             return Needs::WholeService;
         }
@@ -148,7 +142,7 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
 }
 
 fn write(service: &str, key: &str, change: Change) -> Request {
-    Request::TryWrite(Write {
+    Request::try_write(Write {
         service: service.into(),
         key: key.into(),
         id: RequestId(1),
@@ -182,6 +176,7 @@ fn all_requests() -> Vec<Request> {
     all.extend(sampler.variants::<Order>().into_iter().map(|sample| Request::Order {
         order: sample.value,
         id: RequestId(1),
+        dry_run: false,
     }));
     all
 }
@@ -379,18 +374,8 @@ fn a_removal_reaches_every_node_in_a_second_and_survives_a_restart() {
 
 #[test]
 fn a_user_removed_at_level_one_is_refused_after_the_upgrade() {
-    let mut cluster = Cluster::mixed();
-    let order = Order::Access(AccessChange::Revoke {
-        key: "0123456789ab".into(),
-    });
-    let early = cluster.as_operator(Request::Order {
-        order,
-        id: RequestId(9),
-    });
-    assert!(
-        matches!(&early, Response::Error(error) if error.text.contains("level 2")),
-        "{early:?}"
-    );
+    let mut cluster = Cluster::at_level(1);
+    cluster.run(200);
     cluster.administer(Order::CreateUser {
         name: USER.into(),
         role: Role::Admin,

@@ -2,6 +2,7 @@
 use super::*;
 use crate::shares::Held;
 use isx_protocol::change::Since;
+use isx_protocol::request::ChangeContent;
 use isx_protocol::shard_map::ShardDescriptor;
 
 impl Cluster {
@@ -49,7 +50,7 @@ impl Cluster {
                 let request = Request::Changes {
                     ranges: vec![Since { range, after: Some(0) }],
                     limit: 10,
-                    documents: false,
+                    content: ChangeContent::Keys,
                     wait_ms: 20_000,
                 };
                 (Cluster::new(1), request)
@@ -65,7 +66,17 @@ impl Cluster {
                 cluster.run(60);
                 // Make sure that node 1 does not lead.
                 let (shard, to) = (cluster.first_shard().id, NodeId(2));
-                assert_eq!(cluster.ask(1, Request::TransferLeader { shard, to }), Response::Asked);
+                assert_eq!(
+                    cluster.ask(
+                        1,
+                        Request::TransferLeader {
+                            shard,
+                            to,
+                            dry_run: false
+                        }
+                    ),
+                    Response::Asked
+                );
                 (cluster, get())
             }
             Held::Waits => {

@@ -88,7 +88,15 @@ fn a_node_that_has_left_is_no_peer() {
     let is_peer = |cluster: &mut Cluster| cluster.status(1).peers.iter().any(|peer| peer.node == node);
     assert!(is_peer(&mut cluster));
     let (change, id) = (NodeChange::Forget, RequestId(2));
-    let answer = cluster.ask(1, Request::ChangeNode { node, change, id });
+    let answer = cluster.ask(
+        1,
+        Request::ChangeNode {
+            node,
+            change,
+            id,
+            dry_run: false,
+        },
+    );
     assert!(matches!(answer, Response::Registered(_)), "{answer:?}");
     cluster.wait_for(|cluster| !cluster.map_of(1).nodes[&node].membership.is_member());
     assert!(!is_peer(&mut cluster));

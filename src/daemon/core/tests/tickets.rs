@@ -34,7 +34,14 @@ impl Bank {
             },
             RequestId(1),
         );
-        cluster.ask(1, Request::SetSettings { settings, id });
+        cluster.ask(
+            1,
+            Request::SetSettings {
+                settings,
+                id,
+                dry_run: false,
+            },
+        );
         assert!(matches!(cluster.ask(1, commits::set_schema()), Response::Schemas(_)));
         cluster.run(40);
         let mut bank = Self { cluster, requests: 0 };
@@ -61,7 +68,14 @@ impl Bank {
 
     fn lead(&mut self, key: &str, node: u64) {
         let (shard, to) = (self.cluster.holder(key).id, NodeId(node));
-        self.cluster.ask(node, Request::TransferLeader { shard, to });
+        self.cluster.ask(
+            node,
+            Request::TransferLeader {
+                shard,
+                to,
+                dry_run: false,
+            },
+        );
         self.cluster.run(24);
         assert_eq!(self.cluster.leader_node(shard), to);
     }
@@ -75,7 +89,7 @@ impl Bank {
             condition: Condition::Always,
             change: Change::Commit(handlers::commit(commit)),
         };
-        let response = self.cluster.ask(1, Request::Write(write));
+        let response = self.cluster.ask(1, Request::write(write, None));
         assert!(matches!(response, Response::Written(_)), "{response:?}");
     }
 
@@ -262,7 +276,7 @@ fn a_sealed_shard_uses_no_new_ticket() {
 
 #[test]
 fn sessions_close_safely_before_during_and_after_a_finalize() {
-    let mut bank = Bank::in_three_shards(Cluster::at_level_2());
+    let mut bank = Bank::in_three_shards(Cluster::at_level(2));
     bank.pay("n");
     bank.wait_until_closed();
     bank.pay("o");

@@ -267,6 +267,7 @@ fn a_timer_keeps_its_time_while_leaders_change() {
             Request::TransferLeader {
                 shard: ShardId(1),
                 to: NodeId(leader.0 % 3 + 1),
+                dry_run: false,
             },
         );
         assert_eq!(answer, Response::Asked, "{round}");
@@ -374,7 +375,7 @@ fn a_restore_sets_the_stage_of_a_declared_timer() {
 #[test]
 fn a_message_that_puts_the_same_document_removes_the_time_to_live_from_level_3() {
     let schema = "service = 'campaign'\nfields.n.type = 'integer'\naccept = [{ on = 'put', from = 'campaign' }]";
-    for (cluster, is_kept) in [(Cluster::at_level_2(), false), (Cluster::with(1, true), true)] {
+    for (cluster, is_kept) in [(Cluster::at_level(2), false), (Cluster::with(1, true), true)] {
         let mut app = App::with(cluster, schema);
         app.commit("child", json!({"put": {"n": 1}, "ttlSeconds": 60}));
         let puts =

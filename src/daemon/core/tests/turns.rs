@@ -18,7 +18,7 @@ fn fill(cluster: &mut Cluster, key: String, id: u128, size: usize) {
         condition: Condition::Always,
         change: Change::Put(format!(r#"{{"fill":"{}"}}"#, "x".repeat(size)).into()),
     };
-    let answer = cluster.ask(1, Request::Write(write));
+    let answer = cluster.ask(1, Request::write(write, None));
     assert!(matches!(answer, Response::Written(_)), "{answer:?}");
 }
 
@@ -193,7 +193,7 @@ fn a_node_that_has_just_started_denies_no_service() {
                 name: "test".into(),
                 role: Role::Admin,
             };
-            let (request, mut effects) = (Request::Write(write.clone()), Effects::new());
+            let (request, mut effects) = (Request::write(write.clone(), None), Effects::new());
             let asked = Input::Asked {
                 session: SessionId(1),
                 tag: 1,

@@ -55,7 +55,15 @@ impl Cluster {
 
     fn thaw(&mut self, shard: ShardId) -> Response {
         let id = RequestId(78);
-        self.ask(2, Request::HoldShard { shard, for_ms: 0, id })
+        self.ask(
+            2,
+            Request::HoldShard {
+                shard,
+                for_ms: 0,
+                id,
+                dry_run: false,
+            },
+        )
     }
 
     fn is_sealed(&self, shard: ShardId) -> bool {
@@ -210,6 +218,7 @@ fn whoever_waits_for_the_end_of_a_freeze_hears_how_far_it_is() {
                 shard: right.id,
                 for_ms: 0,
                 id: RequestId(78),
+                dry_run: false,
             },
             bytes: 0,
         };

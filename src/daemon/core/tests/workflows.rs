@@ -83,7 +83,17 @@ impl App {
         let (service, bytes) = ("profile".to_owned(), Some(1));
         let order = Order::SetQuota(QuotaChange::Bytes { service, bytes });
         let id = RequestId(98);
-        assert_eq!(self.cluster.ask(1, Request::Order { order, id }), Response::Asked);
+        assert_eq!(
+            self.cluster.ask(
+                1,
+                Request::Order {
+                    order,
+                    id,
+                    dry_run: false
+                }
+            ),
+            Response::Asked
+        );
         self.cluster.run(400);
     }
 
@@ -93,7 +103,7 @@ impl App {
             id: RequestId(self.requests << 8),
             ..Write::new("profile", key, change)
         };
-        let response = self.cluster.ask(1, Request::Write(write));
+        let response = self.cluster.ask(1, Request::write(write, None));
         self.cluster.run(4);
         response
     }
@@ -353,9 +363,13 @@ fn every_call_of_a_run_gets_one_answer() {
         lease_ms: 9_000,
         wait_ms: 0,
     };
-    let InboxResponse::Tasks(tasks) = inner(app.cluster.ask(1, Request::Pull(Box::new(pull)))) else {
-        panic!()
-    };
+    let tasks = super::handlers::tasks_of(app.cluster.ask(
+        1,
+        Request::Pull {
+            pull: Box::new(pull),
+            isolates: false,
+        },
+    ));
     for task in tasks {
         let outcome = match &*task.key {
             "a" => Outcome::Done {
@@ -525,23 +539,5 @@ fn an_operator_resumes_or_ends_a_parked_run() {
         assert_eq!(app.turn("r", &[step("1")], Then::Continue), TurnState::Stale);
         app.write_run("r", command.into());
         assert_eq!(app.run("r")["state"], state);
-    }
-}
-
-#[test]
-fn workflows_need_level_3() {
-    let mut cluster = Cluster::at_level_2();
-    cluster.run(200);
-    let (action, data) = (workflow::START.to_owned(), Bytes::from_static(b"{}"));
-    let start = Write::new("campaign", "r", InboxWrite::ToRun { action, data }.into());
-    for request in [
-        set_workflow("campaign", "service = 'campaign'\nworkflow = {}", 0),
-        Request::Write(start),
-    ] {
-        let response = cluster.ask(1, request);
-        assert!(
-            matches!(&response, Response::Error(error) if error.text.contains("isxctl upgrade finalize")),
-            "{response:?}"
-        );
     }
 }

@@ -13,7 +13,6 @@ use isx_protocol::activity::ActivityItem;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::inbox::{HandlerStats, InboxResponse};
 use isx_protocol::key::KeyRange;
-use isx_protocol::level;
 use isx_protocol::op::OpView;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Request, Response};
 use isx_protocol::schema::bundle::SchemaText;
@@ -33,14 +32,6 @@ pub(super) struct Known {
     /// Of the latest round only, because another node may since have taken over a silent node's shards.
     pub(super) handlers: BTreeMap<NodeId, Vec<HandlerStats>>,
     pub(super) schemas: Vec<SchemaText>,
-}
-
-fn counter(status: &NodeStatus, name: &str) -> u64 {
-    status
-        .counters
-        .iter()
-        .find(|(known, _)| known == name)
-        .map_or(0, |&(_, count)| count)
 }
 
 fn handler(stats: &HandlerStats) -> Value {
@@ -87,7 +78,7 @@ impl Known {
     pub(super) fn may_have_parked(&self) -> Vec<KeyRange> {
         let statuses = self.statuses.values().map(|(_, status)| status);
         let replicas = statuses
-            .filter(|status| self.answers(status.node) && counter(status, "messages_parked_pairs") > 0)
+            .filter(|status| self.answers(status.node) && status.counter("messages_parked_pairs") > 0)
             .flat_map(|status| &status.replicas);
         replicas
             .filter(|replica| replica.state == "leader" && replica.shard.id != DIRECTORY_SHARD)
@@ -117,7 +108,10 @@ impl Known {
         let mut timeline = Merged::new(self.asked_ms);
         let mut charted = 0;
         for (at_ms, status) in self.statuses.values() {
-            charted += usize::from(timeline.add(&status.counters, *at_ms) && self.answers(status.node));
+            if let Some(added) = &status.timeline {
+                timeline.add(added, *at_ms);
+                charted += usize::from(self.answers(status.node));
+            }
         }
         let handlers = HandlerStats::merge(self.handlers.values().flatten().cloned());
         let members = map.nodes.iter().filter(|node| node.membership.is_member());
@@ -146,8 +140,8 @@ impl Known {
                 "replicas": status.replicas.len(),
                 "leads": status.replicas.iter().filter(|replica| replica.state == "leader").count(),
                 "storeBytes": status.store_bytes, "freeBytes": status.disk_free_bytes, "syncUs": status.log_sync_us,
-                "pending": counter(status, "messages_outstanding"), "oldestMs": counter(status, "messages_oldest_ms"),
-                "parked": counter(status, "messages_parked_pairs"), "tentative": counter(status, "messages_tentative"),
+                "pending": status.counter("messages_outstanding"), "oldestMs": status.counter("messages_oldest_ms"),
+                "parked": status.counter("messages_parked_pairs"), "tentative": status.counter("messages_tentative"),
             })
         });
         json!({
@@ -183,13 +177,8 @@ impl Known {
         shown.sort_by(|one, other| one.0.range.cmp(&other.0.range));
         shown
             .into_iter()
-            .map(|row| shard(row, row.1.is_some_and(|seen| self.is_estimate(seen))))
+            .map(|row| shard(row, row.1.is_some_and(|seen| seen.is_estimate)))
             .collect()
-    }
-
-    fn is_estimate(&self, replica: &ReplicaStatus) -> bool {
-        let status = self.statuses.get(&replica.replica.node);
-        status.is_some_and(|(_, status)| level::is_estimate(status, replica))
     }
 }
 

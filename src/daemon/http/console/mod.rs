@@ -23,9 +23,9 @@ use super::call::{Call, wall_ms};
 use super::entity::{Answer, unexpected};
 use super::problem::Problem;
 use isx_protocol::activity::{ActivityFilter, ActivityItem};
+use isx_protocol::ask;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::KeyRange;
-use isx_protocol::level;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::MapView;
 
@@ -101,17 +101,13 @@ pub(super) fn redirect() -> HttpResponse<Body> {
 
 /// A service's newest schema, or `null`.
 pub(super) async fn schema(call: &mut Call<'_, impl Node>, service: &str) -> Answer {
-    let records = match call.look(Request::ShowSchemas { service: None }).await? {
-        Response::Schemas(records) => records,
-        other => return Err(unexpected(&other)),
-    };
+    let records = call.look(ask::schemas(None)).await?;
     let found = records.iter().find(|record| record.schema.service == service);
     let found = found.map(|record| {
         let children = record.schema.parse().map(|schema| schema.children).unwrap_or_default();
         let relations: Vec<_> = children.iter().map(|relation| &relation.field).collect();
         json!({
             "version": record.schema.version, "by": record.by, "text": record.schema.text, "relations": relations,
-            "inboxes": call.node().required_level() >= level::HANDLERS,
         })
     });
     Ok(answer("application/json", json!(found).to_string().into()))
@@ -141,8 +137,7 @@ pub(super) async fn overview(node: &impl Node) -> Answer {
         let map = map(node).await?;
         let fresh_for = FRESH_FOR + Duration::from_millis(map.shards.len() as u64);
         let members = map.nodes.iter().filter(|member| member.membership.is_member());
-        let has_handlers = node.required_level() >= level::HANDLERS;
-        let handlers = members.clone().filter(|_| has_handlers);
+        let handlers = members.clone();
         let questions: Vec<_> = members
             .map(|member| Request::StatusOf(member.id))
             .chain(handlers.map(|member| Request::HandlerStats(member.id)))

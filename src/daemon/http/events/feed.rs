@@ -16,7 +16,7 @@ use crate::http::body::{Held, Piece};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX, Cursor};
 use isx_protocol::error::{Class, WireError};
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::request::Request;
+use isx_protocol::request::{ChangeContent, Request};
 
 /// How long a poll waits for changes. Only the next poll shows that an idle leader has lost its quorum.
 const WAIT_MS: u32 = 5_000;
@@ -89,14 +89,15 @@ pub(super) struct Ended;
 
 pub(super) fn poll_request(cursor: &Cursor, range: &KeyRange, documents: Documents, wait_ms: u32) -> Request {
     let (ranges, limit) = (cursor.since(range), CHANGES_MAX);
-    match documents {
-        Documents::Both => Request::Versions { ranges, limit, wait_ms },
-        Documents::IfCurrent | Documents::Latest => Request::Changes {
-            ranges,
-            limit,
-            documents: true,
-            wait_ms,
-        },
+    let content = match documents {
+        Documents::Both => ChangeContent::Versions,
+        Documents::IfCurrent | Documents::Latest => ChangeContent::Documents,
+    };
+    Request::Changes {
+        ranges,
+        limit,
+        content,
+        wait_ms,
     }
 }
 

@@ -8,7 +8,6 @@ use crate::http::{Node, console};
 use isx_protocol::change::{Cursor, TokenError};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::level;
 
 /// Ids up to this length keep the format that needs no layout.
 const PLAIN_ID_MAX: usize = 512;
@@ -50,7 +49,7 @@ impl Layout {
 
     pub(super) fn id(&self, node: &impl Node, cursor: &Cursor) -> String {
         let plain = cursor.token(node.cluster());
-        if plain.len() <= PLAIN_ID_MAX || node.required_level() < level::BOUNDED_IDS {
+        if plain.len() <= PLAIN_ID_MAX {
             return plain;
         }
         cursor.bounded_token(node.cluster(), |start| self.starts.get(start).copied())

@@ -6,10 +6,9 @@ use super::body::{Object, Parsed, integer, text};
 use crate::http::Node;
 use crate::http::batch::{Name, entity_name};
 use crate::http::call::Subcall;
-use crate::http::entity::unexpected;
-use crate::http::inbox;
-use isx_protocol::inbox::{InboxResponse, InboxWrite};
-use isx_protocol::request::{Request, Write};
+use isx_protocol::ask;
+use isx_protocol::inbox::InboxWrite;
+use isx_protocol::request::Write;
 use isx_protocol::workflow::{Then, Turn, TurnEntry};
 
 /// The receipts in one answer have so many bytes of events. Workers read the others from the journals.
@@ -68,12 +67,11 @@ pub(super) async fn commit(
         id: subcall.id,
         ..Write::new(&service, &key, InboxWrite::Turn(Box::new(turn)).into())
     };
-    let problem = match inbox::ask(&mut subcall.call(), Request::Write(write)).await {
-        Ok(InboxResponse::Turn(receipt)) => {
+    let problem = match subcall.call().ask(ask::turn(write)).await {
+        Ok(receipt) => {
             let state = format!(r#""state":"{}""#, receipt.state.name());
             return (state, receipt.events.map(|page| page.to_json()));
         }
-        Ok(other) => unexpected(&other.into()).may_be_done(),
         Err(problem) => problem,
     };
     (

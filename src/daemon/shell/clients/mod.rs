@@ -3,7 +3,6 @@
 //! A session is one stream of a connection. Its reader parses everything that one read brought and hands it to the
 //! driver in one piece; the driver appends answers to the session's buffer, and the writer sends whatever has gathered.
 pub(super) mod accounts;
-mod protocol_1;
 pub(super) mod queue;
 pub(super) mod session;
 pub(super) mod strain;
@@ -14,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::accounts::{Account, Holding};
-use self::protocol_1::Translator;
 use self::session::{Line, Session};
 use super::Shared;
 use super::inbox::Report;
@@ -26,11 +24,11 @@ use crate::shell::net::wire::Close;
 use isx_core::input::SessionId;
 use isx_core::shares::{Held, share_of};
 use isx_protocol::audit::CallerAddress;
-use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::{Principal, Role};
-use isx_protocol::request::{REQUEST_ITEMS_MAX, Request, RequestFrame, Response, ResponseFrame};
-use isx_protocol::{stranger, v1};
+use isx_protocol::previous::Dialect;
+use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame};
+use isx_protocol::stranger;
 use isx_security::bundle::issuer_of;
 use isx_security::tls::certificate_of_peer;
 use isx_security::tls::facts_of_peer;
@@ -138,7 +136,7 @@ fn spawn_session(shared: &Arc<Shared>, wire: Wire, principal: Principal, protoco
         in_hand,
         Line::Quic(wire.connection.clone()),
     );
-    session.translator = (protocol == v1::VERSION).then(Translator::default);
+    session.dialect = Dialect::of(protocol);
     let session = Arc::new(session);
     shared.inbox.push(Report::SessionOpened(session.clone()));
     tokio::spawn(write(shared.clone(), session.clone(), wire.send));
@@ -152,10 +150,9 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, connection: quinn::Con
         session.pause_for_refusals().await;
         let mut requests = Vec::new();
         let decode = |content: &[u8]| {
-            let frame = match (session.principal.role, &session.translator) {
-                (Role::Nobody, _) => stranger::read(content)?,
-                (_, Some(translator)) => translator.read(content)?,
-                (_, None) => codec::decode_within(content, REQUEST_ITEMS_MAX)?,
+            let frame = match session.principal.role {
+                Role::Nobody => stranger::read(content)?,
+                _ => session.dialect.read_request(content)?,
             };
             Ok((frame, content.len() as u32))
         };

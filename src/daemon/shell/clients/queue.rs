@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use isx_core::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 /// Most that a principal has in the core while it is the only one. Unit: weights; a usual request has weight 1. Beyond this
 /// no batch gets larger: the rate of puts does not rise from 256 to 1,024 at a time.

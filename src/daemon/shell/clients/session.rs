@@ -6,7 +6,6 @@ use std::time::Instant;
 use bytes::BytesMut;
 
 use super::accounts::Account;
-use super::protocol_1::Translator;
 use crate::shell::gateway::access::Fingerprint;
 use crate::shell::inbox::{Inbox, Report};
 use crate::shell::net::unread::Unread;
@@ -20,6 +19,7 @@ use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Principal;
+use isx_protocol::previous::Dialect;
 use isx_protocol::request::{Response, ResponseFrame};
 use isx_protocol::shard_map::RouteHint;
 use isx_security::tls::{CertificateFacts, facts_of_peer};
@@ -49,8 +49,7 @@ pub(in crate::shell) struct Session {
     pub(in crate::shell) in_hand: Unread,
     /// Bytes of requests that wait for their turn; its principal's account has them until they are answered.
     pub(in crate::shell) unread: Unread,
-    /// Set if the client speaks protocol 1.
-    pub(in crate::shell) translator: Option<Translator>,
+    pub(in crate::shell) dialect: Dialect,
     /// Refusals for which it asked too much at a time, and that its reader has not paused for yet.
     refused: AtomicUsize,
     /// Over HTTP: the leader that the latest answer named, or 0.
@@ -128,7 +127,7 @@ impl Session {
             id,
             principal,
             account,
-            translator: None,
+            dialect: Dialect::default(),
             refused: AtomicUsize::new(0),
             leader: AtomicU64::new(0),
             in_hand: Unread::new(in_hand_max),
@@ -248,19 +247,13 @@ impl Session {
         if matches!(&frame.response, Response::Error(error) if error.code == Code::Busy) {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
-        let translated = self.translator.as_ref().map(|translator| translator.write(frame));
         let before = buffer.len();
         let about = response_bytes(&frame.response);
         if before == 0 && about > BUFFER_KEPT {
             // As large as it has to be: one that grows by doubling takes up to twice as much as is counted.
             *buffer = BytesMut::with_capacity(about + about / 16);
         }
-        // The errors that may replace the answer below have the same bytes in both protocols.
-        let encoded = match &translated {
-            Some(translated) => codec::encode_frame(translated, buffer),
-            None => codec::encode_frame(frame, buffer),
-        };
-        if let Err(error) = encoded {
+        if let Err(error) = self.dialect.write_response(frame, buffer) {
             // The core bounds its answers; one that is over is its mistake, and the client must not wait for it.
             limited!(
                 error,
@@ -276,7 +269,9 @@ impl Session {
                 )),
                 hint: None,
             };
-            codec::encode_frame(&instead, buffer).expect("a short error fits");
+            self.dialect
+                .write_response(&instead, buffer)
+                .expect("a short error fits");
         }
         let is_large = buffer.len() - before > SMALL_ANSWER_BYTES;
         let is_committed = matches!(frame.response, Response::Committed(_));
@@ -295,7 +290,9 @@ impl Session {
                 }),
                 hint: None,
             };
-            codec::encode_frame(&instead, buffer).expect("a short error fits");
+            self.dialect
+                .write_response(&instead, buffer)
+                .expect("a short error fits");
         }
     }
 
@@ -418,7 +415,6 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Changed(_)
             | Response::History(_)
             | Response::Retained(_)
-            | Response::Operations(_)
             | Response::Reservations(_)
             | Response::Ledger(_)
             | Response::Map(_)

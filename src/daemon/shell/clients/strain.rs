@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use isx_core::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 /// How often the system is asked.
 const LOOK_EVERY: Span = Span::millis(1);

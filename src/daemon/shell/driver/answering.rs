@@ -137,10 +137,7 @@ impl Driver {
         };
         let session = &open.session;
         if let Some(scope) = self.node.access_list().scopes.get(&session.principal.name) {
-            isx_core::access::redact(scope, &mut response);
-        }
-        if let Some(translator) = &session.translator {
-            response = translator.after_core(tag, response, self.node.map());
+            isx_core::redact(scope, &mut response);
         }
         fold::response(&mut response);
         hint.iter_mut().for_each(|hint| fold::hint(hint));

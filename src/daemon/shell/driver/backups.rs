@@ -1,11 +1,11 @@
 //! Passes the views of backups, and the requests about them, to the spool.
 use isx_core::effect::RowChanges;
 use isx_core::input::Input;
-use isx_core::state::StateError;
 use isx_protocol::backup::NodeStep;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
 use isx_protocol::request::Request;
+use isx_state::rows::StateError;
 
 use super::{Driver, INTERNAL, Report, Session};
 use crate::shell::spool::{Job, Rows};

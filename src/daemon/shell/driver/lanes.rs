@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use super::Driver;
 use super::serving::Asker;
 use isx_core::shares::Held;
-use isx_core::time::Time;
 use isx_protocol::shard_map::ShardMap;
+use isx_state::time::Time;
 
 /// Utilization is measured over this many intervals of two seconds.
 const INTERVALS: usize = 5;

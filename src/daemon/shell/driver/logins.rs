@@ -1,11 +1,11 @@
 //! The driver's part in access control: tokens, console logins, and the checks that the core cannot make.
 use super::Driver;
 use crate::shell::clients::session::Session;
-use isx_core::time::Clock;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::WireError;
 use isx_protocol::request::Request;
 use isx_protocol::request::Response;
+use isx_state::time::Clock;
 
 impl Driver {
     /// The core sees neither certificates nor the requests that the shell answers.

@@ -15,12 +15,12 @@ use crate::shell::telemetry::samples::{Sample, Samples};
 use crate::shell::telemetry::slow::Slow;
 use isx_core::input::SessionId;
 use isx_core::shares::Held;
-use isx_core::time::{Span, Time};
 use isx_protocol::inbox::InboxQuery;
 use isx_protocol::inspection::{SLOW_MS, SlowRequest};
 use isx_protocol::key::Position;
 use isx_protocol::request::{NodeStatus, Request, RequestFrame, Response};
 use isx_protocol::target::Target;
+use isx_state::time::{Span, Time};
 
 /// What only the driver counts.
 pub(super) struct Measured {
@@ -124,8 +124,7 @@ impl Driver {
         target: Target,
         (arrived, bytes): (Time, usize),
     ) {
-        if !self.shared.config.request_metrics && !matches!(frame.request, Request::Metrics | Request::MetricsProtobuf)
-        {
+        if !self.shared.config.request_metrics && !matches!(frame.request, Request::Metrics { .. }) {
             return;
         }
         let served = self.measured.round;
@@ -152,7 +151,6 @@ impl Driver {
                 request,
                 Request::List { .. }
                     | Request::Changes { .. }
-                    | Request::Versions { .. }
                     | Request::SearchHistory(_)
                     | Request::ListActivities { .. }
             ),
@@ -221,13 +219,16 @@ impl Driver {
         status
             .findings
             .extend(self.shared.access.token_findings(clock::now_ms()));
-        for observation in self.shared.peers.observations().iter().chain(&self.shared.exits) {
-            observation.add_to(status);
-        }
+        status.observations = self
+            .shared
+            .peers
+            .observations()
+            .iter()
+            .chain(&self.shared.exits)
+            .cloned()
+            .collect();
         status.findings.extend(self.address_finding(status.uptime_ms));
-        if let Some(url) = self.shared.urls.iter().find(|url| url.starts_with("https:")) {
-            status.set_gateway(url);
-        }
+        status.gateway = self.shared.urls.iter().find(|url| url.starts_with("https:")).cloned();
     }
 
     /// A request is answered.
@@ -266,9 +267,7 @@ impl Driver {
     /// Completes this lane's answer to a console's `StatusOf`.
     pub(super) fn add_timeline(&mut self, status: &mut NodeStatus) {
         if self.shared.config.request_metrics {
-            status
-                .counters
-                .extend(self.measured.timeline.counters(self.measured.round));
+            status.timeline = Some(self.measured.timeline.report(self.measured.round));
         }
     }
 
@@ -386,15 +385,10 @@ fn service_of(request: &Request) -> &str {
         | Request::History { service, .. }
         | Request::Retained { service, .. }
         | Request::Inbox { service, .. } => service,
-        Request::Write(write)
-        | Request::TracedWrite(write, _)
-        | Request::ChosenIdWrite(write, _)
-        | Request::TryWrite(write) => &write.service,
+        Request::Write { write, .. } => &write.service,
         Request::List { from, .. } => from.parts().0,
         Request::SearchHistory(search) => search.from.parts().0,
-        Request::Changes { ranges, .. } | Request::Versions { ranges, .. } => {
-            ranges.first().map_or("", |first| first.range.service())
-        }
+        Request::Changes { ranges, .. } => ranges.first().map_or("", |first| first.range.service()),
         _ => "",
     }
 }

@@ -11,13 +11,13 @@ use crate::shell::telemetry::count;
 use isx_core::effect::Effect;
 use isx_core::input::Input;
 use isx_core::shares::{Held, SHARE_RETRY_MS, share_of};
-use isx_core::time::{Clock, Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::inbox::InboxQuery;
 use isx_protocol::message::{Message, Role};
 use isx_protocol::request::{Request, RequestFrame, Response};
 use isx_protocol::target::Target;
+use isx_state::time::{Clock, Span, Time};
 
 /// Requests that one round hands to the core at most. Unit: requests.
 const ROUND_REQUESTS_MAX: usize = 512;
@@ -276,7 +276,7 @@ const _: () = assert!(
 fn weight(request: &Request) -> u32 {
     match request {
         // They wait as long as their caller likes, and have bounds of their own.
-        Request::Changes { .. } | Request::Versions { .. } | Request::VerifyShard { .. } => 0,
+        Request::Changes { .. } | Request::VerifyShard { .. } => 0,
         // Calls that wait must not hold back the results of a worker with the same name.
         _ if request.wait_ms() > 0 => 0,
         Request::List { .. }

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::super::os::notify::Notifier;
-use isx_core::limits::TURN_BYTES_MAX;
 use isx_core::node::Node;
+use isx_state::limits::TURN_BYTES_MAX;
 
 const TELL_EVERY: Duration = Duration::from_millis(250);
 /// After a reboot each row comes from the disk, and a whole turn would take a third of a second. A round aims at this.

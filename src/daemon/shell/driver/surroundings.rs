@@ -3,12 +3,12 @@ use super::Driver;
 use crate::shell::StopReason;
 use crate::shell::peers::snapshots;
 use isx_core::input::Input;
-use isx_core::time::Clock;
-use isx_core::time::Span;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::member::is_same_address;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::Membership;
+use isx_state::time::Clock;
+use isx_state::time::Span;
 
 /// Peers connect and record a new address within this time after a start.
 const ADDRESS_RECORDED_MS: u64 = 10_000;

@@ -47,8 +47,8 @@ impl Driver {
         let survey = match *request {
             Request::Status => Survey::Status { with_timeline: false },
             Request::StatusOf(node) if node == self.shared.node => Survey::Status { with_timeline: true },
-            Request::Metrics => Survey::Metrics(Format::Text),
-            Request::MetricsProtobuf => Survey::Metrics(Format::Protobuf),
+            Request::Metrics { protobuf: false } => Survey::Metrics(Format::Text),
+            Request::Metrics { protobuf: true } => Survey::Metrics(Format::Protobuf),
             Request::HandlerStats(node) if node == self.shared.node => Survey::Handlers,
             Request::Inspect(topic @ (Topic::Traffic { .. } | Topic::Slow)) => Survey::Inspect(topic),
             _ => return,

@@ -9,7 +9,6 @@ use crate::shell::lanes::fold;
 use crate::shell::telemetry;
 use crate::shell::telemetry::host;
 use isx_core::input::Input;
-use isx_core::time::{Clock, Span, Time};
 use isx_core::waits::Ages;
 use isx_protocol::events::FINDING;
 use isx_protocol::id::NodeId;
@@ -18,6 +17,7 @@ use isx_protocol::message::Principal;
 use isx_protocol::request::Response;
 use isx_protocol::units::span_text;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
+use isx_state::time::{Clock, Span, Time};
 
 /// What earlier looks have seen.
 #[derive(Default)]

@@ -108,10 +108,6 @@ impl Node for Arc<Caller> {
         self.shared.cluster
     }
 
-    fn required_level(&self) -> u32 {
-        self.shared.required_level.load(Ordering::Relaxed)
-    }
-
     fn id(&self) -> NodeId {
         self.shared.node
     }
@@ -168,10 +164,7 @@ impl Node for Arc<Caller> {
         self.lock().insert(tag, sender);
         let _waits = Waits { caller: self, tag };
         let bytes = match &request {
-            Request::Write(write)
-            | Request::TracedWrite(write, _)
-            | Request::ChosenIdWrite(write, _)
-            | Request::TryWrite(write) => write.change.size() + REQUEST_BYTES,
+            Request::Write { write, .. } => write.change.size() + REQUEST_BYTES,
             _ => REQUEST_BYTES,
         };
         let frame = RequestFrame {

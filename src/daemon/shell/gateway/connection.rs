@@ -124,7 +124,7 @@ pub(super) async fn serve(
     let answer = service_fn(|request| async move { Ok::<_, Infallible>(connection.answer(request).await) });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(connection.shared.config.http_idle_timeout())
+        .header_read_timeout(connection.shared.config.http_idle_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
         .writev(false)
         .max_headers(HEADERS_MAX)

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Lanes;
-use crate::metrics::timeline;
 use isx_protocol::codec;
 use isx_protocol::id::NodeId;
 use isx_protocol::inbox::{HandlerStats, InboxResponse};
 use isx_protocol::inspection::{Inspected, SLOW_KEPT, TRAFFIC_ENTITIES_MAX, TRAFFIC_SHARDS_MAX, Traffic};
 use isx_protocol::lanes::{LaneState, LaneStatus};
-use isx_protocol::level::NodeLevels;
-use isx_protocol::request::{NodeStatus, ReplicaStatus, Response, STATUS_BYTES_MAX};
+use isx_protocol::request::{BackupTimes, NodeStatus, ReplicaStatus, Response, STATUS_BYTES_MAX};
+use isx_protocol::timeline;
 
 /// Adds the answers of the other lanes to that of lane 0.
 pub(in crate::shell) fn responses(lanes: &Lanes, sum: &mut Response, others: Vec<Response>) {
@@ -64,10 +63,26 @@ fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
             .map(|(place, (name, _))| (name.clone(), place)),
     );
     for other in others {
-        let is_behind = NodeLevels::of(&other).shards_behind > 0;
+        // A new lane has yet to hear of the level, so only its replicas count.
+        if other.levels.shards_behind > 0 {
+            sum.levels.shards_behind += other.levels.shards_behind;
+            sum.levels.shards = sum.levels.shards.min(other.levels.shards);
+        }
+        if let Some((own, other)) = sum.timeline.as_mut().zip(other.timeline) {
+            for (slot, figures) in other.slots {
+                timeline::add(own.slots.entry(slot).or_default(), &figures);
+            }
+        }
+        let (own, more) = (sum.backups, other.backups);
+        sum.backups = BackupTimes {
+            last_ms: own.last_ms.max(more.last_ms),
+            expected_ms: own.expected_ms.max(more.expected_ms),
+            restorable_ms: own.restorable_ms.max(more.restorable_ms),
+            standby_ms: own.standby_ms.max(more.standby_ms),
+        };
         for (name, value) in other.counters {
             match places.get(&name) {
-                Some(&place) => sum.counters[place].1 = combine(&name, sum.counters[place].1, value, is_behind),
+                Some(&place) => sum.counters[place].1 = combine(&name, sum.counters[place].1, value),
                 None => {
                     places.insert(name.clone(), sum.counters.len());
                     sum.counters.push((name, value));
@@ -99,11 +114,6 @@ fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
     });
     sum.waits.sort_by_key(|wait| (wait.code, Reverse(wait.for_ms)));
     sum.waits = isx_core::waits::told(&sum.waits);
-    let held = Vec::from_iter(
-        sum.replicas
-            .iter()
-            .map(|status| (status.replica.node.lane(), status.shard.id)),
-    );
     for lane in described.into_values() {
         if lane.state == LaneState::Lost {
             sum.findings.push(format!(
@@ -111,12 +121,7 @@ fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
                 lane.lane
             ));
         }
-        lane.add_to(
-            sum,
-            held.iter()
-                .filter(|(number, _)| *number == lane.lane)
-                .map(|&(_, shard)| shard),
-        );
+        sum.lanes.push(lane);
     }
 }
 
@@ -156,17 +161,10 @@ fn describe(lanes: &Lanes, status: &NodeStatus) -> LaneStatus {
     )
 }
 
-/// Most counters add up. `is_behind` says whether the other lane has replicas below the cluster's level.
-fn combine(name: &str, own: u64, other: u64, is_behind: bool) -> u64 {
-    let is_of_shard = NodeLevels::owns_counter(name) && !NodeLevels::is_level(name);
+/// Most counters add up.
+fn combine(name: &str, own: u64, other: u64) -> u64 {
     match name {
-        "feature_level.shards_behind" => own + other,
-        "feature_level.shards" if is_behind => own.min(other),
-        // A new lane has yet to hear of the level.
-        _ if NodeLevels::is_level(name) => own,
-        "timeline.from_ms" | "timeline.to_ms" => own,
         "messages_oldest_ms" | "shell.log_lines_dropped" => own.max(other),
-        _ if is_of_shard || timeline::is_time(name) => own.max(other),
         _ => own.saturating_add(other),
     }
 }

@@ -5,8 +5,8 @@ use crate::config::Config;
 use crate::lane_files::{self, LaneError, LaneFiles};
 use crate::shell::StartError;
 use crate::shell::os::memory;
-use isx_core::memory::Memory;
 use isx_protocol::lanes::LANES_MAX;
+use isx_state::memory::Memory;
 
 /// `auto` starts no lane with less memory than this.
 const AUTO_BYTES_MIN: u64 = 2 * Memory::BYTES_MIN;
@@ -34,7 +34,7 @@ impl Plan {
         files.check().map_err(|error| refuse(config, error))?;
         let bytes = memory::bytes(config.memory);
         let cpus = || std::thread::available_parallelism().map_or(1, usize::from);
-        let count = config.lanes().unwrap_or_else(|| auto(cpus() as u64, bytes));
+        let count = config.lanes.unwrap_or_else(|| auto(cpus() as u64, bytes));
         let needed = Memory::BYTES_MIN * u64::from(count);
         if bytes < needed {
             return Err(refuse(config, LaneError::TooMany { count, needed, bytes }));

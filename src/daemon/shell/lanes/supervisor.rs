@@ -15,9 +15,9 @@ use crate::shell::launch::{Lane, open_store};
 use crate::shell::machine::RealMachine;
 use crate::shell::os::notify::Notifier;
 use crate::shell::{Shared, StartError, StopReason, chain};
+use isx_durable::first_start::write_mark;
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::{Membership, NodeInfo};
-use isx_security::first_start::write_mark;
 use isx_store::{OpenError, Opened};
 
 pub(in crate::shell) enum Event {
@@ -74,7 +74,7 @@ pub(in crate::shell) fn open_stores(
         }
     }
     match in_use.map(|store| store.identity.node.lane()).chain(unlisted).max() {
-        Some(lane) if lane >= plan.count && !config.drains_lanes() => Err(refuse(
+        Some(lane) if lane >= plan.count && !config.drains_lanes => Err(refuse(
             config,
             LaneError::TooFew {
                 count: plan.count,

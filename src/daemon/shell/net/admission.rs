@@ -5,12 +5,11 @@
 //! it proves an id and never a right: the map says at each hello whether the node is a member, and again for each live
 //! connection whenever the map changes.
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::hello::{Hello, NodeHello, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
+use isx_protocol::hello::{Hello, NodeHello, negotiate};
 use isx_protocol::id::{ClusterId, KeyHash, NodeId};
 use isx_protocol::member::{GIVEN_UP_STORE, given_up};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::shard_map::Membership;
-use isx_protocol::v1;
 use isx_security::tls::PeerIdentity;
 
 /// The node that judges.
@@ -55,7 +54,7 @@ pub(in crate::shell) fn judge(
     who: &PeerIdentity,
     standing: impl FnOnce(NodeId) -> Standing,
 ) -> Result<Admitted, WireError> {
-    negotiate(hello, who)?;
+    negotiate(hello.protocol, hello.feature_level, &hello.software)?;
     if let Some(other) = hello.cluster.filter(|cluster| *cluster != here.cluster) {
         let text = format!("you speak of cluster {other}; this is {}", here.cluster);
         return Err(WireError::new(Code::OtherCluster, text));
@@ -150,29 +149,6 @@ fn describe(who: &PeerIdentity) -> String {
         (None, Role::Nobody) => "nothing: there is none".to_owned(),
         (None, role) => format!("{:?} `{}`", role, who.principal.name).to_lowercase(),
     }
-}
-
-/// The protocol version of a caller's connection. Protocol 1 is only for clients with a certificate: any other caller is a node, or
-/// a host that would become one.
-pub(in crate::shell) fn negotiate(hello: &Hello, who: &PeerIdentity) -> Result<u32, WireError> {
-    let is_client = hello.node.is_none() && !matches!(who.principal.role, Role::Nobody | Role::Node);
-    let (oldest, newest) = hello.protocol;
-    match check_versions(hello.protocol) {
-        Err(_) if is_client && (oldest..=newest).contains(&v1::VERSION) => Ok(v1::VERSION),
-        checked => checked,
-    }
-}
-
-/// The protocol version that both speak.
-pub(in crate::shell) fn check_versions((oldest, newest): (u32, u32)) -> Result<u32, WireError> {
-    let best = newest.min(PROTOCOL_NEWEST);
-    if best < oldest.max(PROTOCOL_OLDEST) {
-        return Err(WireError::new(
-            Code::ProtocolVersion,
-            format!("you speak versions {oldest} to {newest}; this node {PROTOCOL_OLDEST} to {PROTOCOL_NEWEST}"),
-        ));
-    }
-    Ok(best)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::shell::{CLOSE_TIMEOUT, Shared, clients, peers};
 use isx_core::input::Input;
 use isx_protocol::codec::{self, FRAME_BYTES_MAX};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, NodeHello, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
+use isx_protocol::hello::{self, FEATURE_LEVEL, Hello, HelloReply, NodeHello, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::stranger::{HELLO_BYTES_MAX, STRANGER_FRAME_BYTES_MAX, STRANGER_FRAMES_MAX};
@@ -194,7 +194,11 @@ async fn greet(mut shared: Arc<Shared>, door: Arc<Door>, incoming: Incoming, pen
                             .admit(&who.principal.name, Fingerprint::of_peer(&wire.connection))?;
                     }
                     place_of_client = take_place(&shared, &admitted)?;
-                    Ok((admitted, key, admission::negotiate(&hello, &who)?))
+                    Ok((
+                        admitted,
+                        key,
+                        hello::negotiate(hello.protocol, hello.feature_level, &hello.software)?,
+                    ))
                 })
                 .inspect_err(|error| {
                     if !is_removed_lane(error) {
@@ -226,7 +230,7 @@ async fn greet(mut shared: Arc<Shared>, door: Arc<Door>, incoming: Incoming, pen
         Admitted::Peer(it) => {
             wire.frames.allow(FRAME_BYTES_MAX, u32::MAX);
             admit(&wire.connection);
-            peers::converse(&shared, wire, it, hello.feature_level, key).await;
+            peers::converse(&shared, wire, it, (hello.feature_level, protocol), key).await;
         }
         Admitted::Client(principal) if principal.role == Role::Nobody => {
             let place = shared.places.stranger(from.ip());
@@ -282,11 +286,6 @@ fn take_place(shared: &Arc<Shared>, admitted: &Admitted) -> Result<Option<Place>
 }
 
 impl Shared {
-    /// Whether every peer must support this feature level.
-    pub(in crate::shell) fn requires_level(&self, level: u32) -> bool {
-        self.required_level.load(std::sync::atomic::Ordering::Relaxed) >= level
-    }
-
     /// Who judges callers here.
     pub(in crate::shell) fn here(&self) -> Here {
         Here {

@@ -198,14 +198,6 @@ impl FrameReader {
     }
 
     /// Waits for at least one whole frame and decodes all that are there. Returns how many bytes they were.
-    pub(in crate::shell) async fn batch<T: DeserializeOwned>(
-        &mut self,
-        into: &mut Vec<T>,
-    ) -> Result<usize, WireReadError> {
-        self.batch_with(into, codec::decode).await
-    }
-
-    /// The same with something else that decodes.
     pub(in crate::shell) async fn batch_with<T>(
         &mut self,
         into: &mut Vec<T>,

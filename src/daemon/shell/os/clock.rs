@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use isx_core::time::{Clock, Time};
+use isx_state::time::{Clock, Time};
 
 /// Both clocks now. The monotonic one counts while the machine sleeps: a lease that slept through its end is over.
 pub(in crate::shell) fn now() -> Clock {
@@ -46,6 +46,6 @@ pub(in crate::shell) fn set_ahead(ms: i64) {
 static SKIPPED_NS: AtomicU64 = AtomicU64::new(0);
 
 /// For a development cluster: moves the monotonic clock ahead, as if the machine had slept.
-pub(in crate::shell) fn skip(span: isx_core::time::Span) {
+pub(in crate::shell) fn skip(span: isx_state::time::Span) {
     SKIPPED_NS.fetch_add(span.0, Ordering::Relaxed);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 use crate::metrics::resident_bytes;
-use isx_core::memory::Memory;
+use isx_state::memory::Memory;
 
 /// A smaller setting has no room for half-used huge pages. Unit: bytes.
 const HUGE_PAGES_SETTING_MIN: u64 = 1 << 30;

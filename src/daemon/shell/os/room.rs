@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::notify::Notifier;
-use isx_core::limits::DISK_RESERVE_BYTES;
+use isx_state::limits::DISK_RESERVE_BYTES;
 
 /// Free space that a store is opened with at least. Half of what the reserve is, so that a node that goes on with deletes only
 /// can be restarted. Unit: bytes.

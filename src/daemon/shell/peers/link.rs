@@ -24,7 +24,7 @@ const FRAME_BYTES: usize = 1 << 20;
 /// Read from a peer and not yet taken by the driver. Unit: bytes.
 const UNREAD_BYTES_MAX: usize = 32 << 20;
 
-const _: () = assert!(FRAME_BYTES + isx_core::limits::ENTRY_BYTES_MAX < codec::FRAME_BYTES_MAX);
+const _: () = assert!(FRAME_BYTES + isx_state::limits::ENTRY_BYTES_MAX < codec::FRAME_BYTES_MAX);
 
 /// One connection to a peer.
 pub(in crate::shell) struct Link {
@@ -209,10 +209,7 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
 fn request_bytes(request: &isx_protocol::request::Request) -> usize {
     use isx_protocol::request::Request;
     match request {
-        Request::Write(write)
-        | Request::TracedWrite(write, _)
-        | Request::ChosenIdWrite(write, _)
-        | Request::TryWrite(write) => write.change.size(),
+        Request::Write { write, .. } => write.change.size(),
         Request::BackupShard { .. } | Request::BackupDirectory(_) => isx_protocol::codec::length(request),
         _ => 0,
     }

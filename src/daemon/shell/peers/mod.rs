@@ -25,16 +25,17 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::link::{Link, is_heartbeat};
 use super::Shared;
 use super::inbox::{Inbox, Report};
-use super::net::admission::{Standing, check_versions, judge_member};
+use super::net::admission::{Standing, judge_member};
 use super::net::wire::{Close, GREETING_TIMEOUT, Wire};
 use super::pki::renewal;
 use super::sync::{Mutex, MutexGuard};
-use isx_protocol::codec::{self, CodecError};
+use isx_protocol::codec::CodecError;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::hello::{HelloReply, NodeHello};
 use isx_protocol::id::{KeyHash, NodeId};
 use isx_protocol::message::PeerFrame;
+use isx_protocol::previous::Dialect;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_security::tls::node_name;
 
@@ -122,7 +123,7 @@ impl Peers {
 
     /// How long the node with the higher id waits for the other one to dial.
     fn patience(&self) -> Duration {
-        let is_large = self.known() >= isx_core::limits::MESH_NODES_MAX;
+        let is_large = self.known() >= isx_state::limits::MESH_NODES_MAX;
         jittered(if is_large { SHORT_PATIENCE } else { PATIENCE })
     }
 
@@ -322,10 +323,10 @@ async fn dial(shared: Arc<Shared>, node: NodeId) {
             }
         }
         match connect(&shared, node, &address).await {
-            Ok((wire, hello, level, key)) => {
+            Ok((wire, hello, versions, key)) => {
                 backoff = BACKOFF_MIN;
                 told.clear();
-                converse(&shared, wire, hello, level, key).await;
+                converse(&shared, wire, hello, versions, key).await;
             }
             Err(error) => {
                 // Once per reason: a peer may be down for days.
@@ -389,7 +390,7 @@ async fn connect(
     shared: &Shared,
     node: NodeId,
     address: &str,
-) -> Result<(Wire, NodeHello, u32, Option<KeyHash>), DialError> {
+) -> Result<(Wire, NodeHello, (u32, u32), Option<KeyHash>), DialError> {
     // After all addresses have changed, only the configuration has the new ones. The certificate proves who answers.
     let configured = shared
         .config
@@ -420,7 +421,7 @@ async fn connect(
         let loaded = shared.credentials.current();
         let key = loaded.names.identify(&wire.connection).ok().and_then(|who| who.key);
         match judge(shared, node, reply, key.as_ref()) {
-            Ok((hello, level)) => Ok((wire, hello, level, key)),
+            Ok((hello, versions)) => Ok((wire, hello, versions, key)),
             Err(error) => {
                 // So that it can tell its operator, too.
                 let close = match &error {
@@ -450,7 +451,7 @@ fn judge(
     node: NodeId,
     reply: HelloReply,
     key: Option<&KeyHash>,
-) -> Result<(NodeHello, u32), DialError> {
+) -> Result<(NodeHello, (u32, u32)), DialError> {
     let not_it = |code, text| Err(DialError::NotIt(WireError::new(code, text)));
     let is_other_host =
         || matches!(shared.peers.standing(node), Standing::Listed { key: Some(known), .. } if key != Some(&known));
@@ -485,19 +486,26 @@ fn judge(
             protocol,
             node: it,
             feature_level,
+            software,
             ..
         } => {
+            isx_protocol::hello::negotiate((protocol, protocol), feature_level, &software).map_err(DialError::NotIt)?;
             shared.check_level(feature_level).map_err(DialError::NotIt)?;
-            check_versions((protocol, protocol)).map_err(DialError::NotIt)?;
             shared.peers.check(&it, key).map_err(DialError::NotIt)?;
-            Ok((it, feature_level))
+            Ok((it, (feature_level, protocol)))
         }
     }
 }
 
 /// Exchanges messages with a greeted peer until the connection ends.
-pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello, level: u32, key: Option<KeyHash>) {
-    let node = hello.node;
+pub(super) async fn converse(
+    shared: &Arc<Shared>,
+    wire: Wire,
+    hello: NodeHello,
+    (level, protocol): (u32, u32),
+    key: Option<KeyHash>,
+) {
+    let (node, dialect) = (hello.node, Arc::new(Dialect::of(protocol)));
     let link = Arc::new(Link::new(hello, level, key, wire.connection));
     if let Err(error) = shared.peers.attach(&link, &shared.inbox) {
         return link.refuse(&error);
@@ -506,7 +514,7 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
     tracing::debug!(%node, from = %link.connection.remote_address(), "connected to {node}");
     // They end with this task, however it ends.
     let mut beside = JoinSet::new();
-    beside.spawn(write(shared.clone(), link.clone(), wire.send));
+    beside.spawn(write(shared.clone(), link.clone(), dialect.clone(), wire.send));
     beside.spawn(snapshots::accept(shared.clone(), link.clone()));
     beside.spawn({
         let (shared, link) = (shared.clone(), link.clone());
@@ -517,7 +525,10 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
     let end = loop {
         link.unread.has_room().await;
         let mut batch: Vec<PeerFrame> = Vec::new();
-        match frames.batch(&mut batch).await {
+        match frames
+            .batch_with(&mut batch, |content| dialect.read_messages(content))
+            .await
+        {
             Ok(bytes) => {
                 link.unread.add(bytes);
                 link.batches.fetch_add(1, Ordering::Relaxed);
@@ -575,15 +586,15 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
     shared.inbox.push(Report::PeerDown(link));
 }
 
-/// Messages as one frame, or as several where they do not fit one. A message that fits none is left out, which is an error.
-fn encode(mut frame: PeerFrame, out: &mut BytesMut) -> Result<(), CodecError> {
-    match codec::encode_frame(&frame, out) {
-        Err(CodecError::TooLong { .. }) if frame.messages.len() > 1 => {
+/// Messages as one frame, or as several where they do not fit one. A message that cannot be encoded is left out, which is an error.
+fn encode(dialect: &Dialect, mut frame: PeerFrame, out: &mut BytesMut) -> Result<(), CodecError> {
+    match dialect.write_messages(&frame, out) {
+        Err(_) if frame.messages.len() > 1 => {
             let rest = PeerFrame {
                 persisted: frame.persisted,
                 messages: frame.messages.split_off(frame.messages.len() / 2),
             };
-            encode(frame, out).and(encode(rest, out))
+            encode(dialect, frame, out).and(encode(dialect, rest, out))
         }
         done => done,
     }
@@ -592,7 +603,7 @@ fn encode(mut frame: PeerFrame, out: &mut BytesMut) -> Result<(), CodecError> {
 /// Little against the 50 ms between two heartbeats.
 const HEARTBEAT_LINGERS: Duration = Duration::from_millis(4);
 
-async fn write(shared: Arc<Shared>, link: Arc<Link>, mut send: quinn::SendStream) {
+async fn write(shared: Arc<Shared>, link: Arc<Link>, dialect: Arc<Dialect>, mut send: quinn::SendStream) {
     let too_long = AtomicBool::new(false);
     let mut busy_until = Instant::now();
     loop {
@@ -614,7 +625,7 @@ async fn write(shared: Arc<Shared>, link: Arc<Link>, mut send: quinn::SendStream
         let mut frame = BytesMut::new();
         // Read behind the messages: what they acknowledge was synced before they were made.
         let persisted = shared.persisted.load(Ordering::Acquire);
-        if let Err(error) = encode(PeerFrame { persisted, messages }, &mut frame) {
+        if let Err(error) = encode(&dialect, PeerFrame { persisted, messages }, &mut frame) {
             // The core's limits keep messages below a frame; one that is not is lost, as any message may be.
             if !too_long.swap(true, Ordering::Relaxed) {
                 tracing::error!(node = %link.node, "messages can't be sent: {error}");

@@ -20,11 +20,12 @@ use crate::shell::inbox::Report;
 use crate::shell::net::wire::{FrameReader, Wire, WireReadError};
 use crate::shell::telemetry::count;
 use isx_core::input::Input;
-use isx_core::limits::DISK_RESERVE_BYTES;
-use isx_core::state::{StagedCopy, StateError};
 use isx_protocol::codec;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::{ChunkMark, SnapshotHeader, SnapshotManifest, SnapshotPart, SnapshotReply};
+use isx_state::limits::DISK_RESERVE_BYTES;
+use isx_state::rows::StateError;
+use isx_state::stored::StagedCopy;
 use isx_store::{CHUNK_BYTES, Outgoing, SnapshotRows, Stage, StageError};
 
 /// Parts read ahead of the network, and taken in ahead of the disk.

@@ -18,10 +18,11 @@ use crate::shell::net::wire::{GREETING_TIMEOUT, Wire};
 use crate::shell::telemetry::chain;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Class, Code, WireError};
-use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
+use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST, negotiate};
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::member::{Identity, check_address, check_label, check_name, id_in};
-use isx_protocol::request::{Joined, Request, RequestFrame, Response, ResponseFrame};
+use isx_protocol::previous::Dialect;
+use isx_protocol::request::{Joined, Request, RequestFrame, Response};
 use isx_protocol::shard_map::NodeInfo;
 use isx_security::ca::{CaError, CertificateRequest, FileError, JoinLine, ParseJoinLineError, Pin};
 use isx_security::joining::{CONFIG, DATA_DIR, JoinFilesError, Joining, NodeFiles};
@@ -177,7 +178,7 @@ pub fn enroll_with(
     let joining = Joining::begin(&enrolment.dir, &enrolment.name, line.pin)?;
     let request = joining.request();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut joined = runtime.block_on(async {
+    let joined = runtime.block_on(async {
         let mut is_told = false;
         let began = Instant::now();
         loop {
@@ -212,7 +213,7 @@ pub fn enroll_with(
     // The certificate is for our key, or this fails.
     server_config(&joined.ca_pem, &joined.certificate_pem, &request.key_pem)?;
     let http = gateway
-        .section(enrolment.listen, &mut joined)
+        .section(enrolment.listen, &joined)
         .inspect_err(|warning| waits(warning));
     let own = (joined.node.id, joined.node.name.as_str());
     let text = config_text(enrolment, joined.cluster, own, &joined.seeds) + &http.unwrap_or_default();
@@ -327,9 +328,19 @@ async fn ask(
     };
     wire.send(&hello).await.map_err(|error| error.to_string())?;
     let reply: HelloReply = wire.receive().await.map_err(|error| error.to_string())?;
-    if let HelloReply::Refused(error) = reply {
-        return Ok(Response::Error(error));
-    }
+    let protocol = match reply {
+        HelloReply::Refused(error) => Err(error),
+        HelloReply::Welcome {
+            protocol,
+            feature_level,
+            software,
+            ..
+        } => negotiate((protocol, protocol), feature_level, &software),
+    };
+    let dialect = match protocol {
+        Ok(protocol) => Dialect::of(protocol),
+        Err(error) => return Ok(Response::Error(error)),
+    };
     let frame = RequestFrame {
         tag: 1,
         timeout_ms: ANSWER_TIMEOUT.as_millis() as u32,
@@ -342,7 +353,8 @@ async fn ask(
         },
     };
     wire.send(&frame).await.map_err(|error| error.to_string())?;
-    let answer: ResponseFrame = wire.receive().await.map_err(|error| error.to_string())?;
+    let answer = wire.frames.next().await.map_err(|error| error.to_string())?;
+    let answer = dialect.read_response(&answer).map_err(|error| error.to_string())?;
     wire.connection.close(0u32.into(), b"");
     let _ = timeout(Duration::from_millis(200), local.wait_idle()).await;
     Ok(answer.response)

@@ -1,14 +1,11 @@
 //! Chooses the HTTP gateway of a node that joins. By default it follows the member that let it in.
 use std::net::{SocketAddr, TcpListener};
 
-use crate::config::{Config, INHERITED};
+use crate::config::INHERITED;
 use isx_protocol::request::Joined;
 use isx_protocol::shard_map::NodeInfo;
 use isx_security::constraints::host_of;
 
-/// A label that only the answer to a join has, because released hosts cannot decode a new field. Its value is the member's
-/// `http.listen` and the port of its `node.listen`.
-const LABEL: &str = "isx.gateway";
 /// Where nodes share a host, as in `isxctl dev`, each gateway's port is so much above its node's.
 const PORT_OFFSET: u16 = 1_000;
 
@@ -24,23 +21,10 @@ pub enum Gateway {
     Off,
 }
 
-/// Runs on the member.
-pub(super) fn describe(config: &Config, joiner: &mut NodeInfo) {
-    if let Some(http) = config.http {
-        joiner
-            .overlay
-            .labels
-            .insert(LABEL.to_owned(), format!("{http} {}", config.listen.port()));
-    }
-}
-
 impl Gateway {
     /// The section for the new node's configuration. The error says why it has no gateway although the cluster has one.
-    pub(super) fn section(self, listen: SocketAddr, joined: &mut Joined) -> Result<String, String> {
-        let described = joined.node.overlay.labels.remove(LABEL);
-        let member = described.as_deref().and_then(|text| text.split_once(' '));
-        let member =
-            member.and_then(|(http, port)| Some((http.parse::<SocketAddr>().ok()?, port.parse::<u16>().ok()?)));
+    pub(super) fn section(self, listen: SocketAddr, joined: &Joined) -> Result<String, String> {
+        let member = joined.gateway.map(|gateway| (gateway.listen, gateway.node_port));
         let (http, port) = match (self, member) {
             (Self::Port(port), _) => {
                 return Ok(format!("[http]\nlisten = \"{}\"\n", SocketAddr::new(listen.ip(), port)));

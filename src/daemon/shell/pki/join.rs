@@ -14,7 +14,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, RequestId};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::op::OpBlocker;
-use isx_protocol::request::{Joined, Request, Response};
+use isx_protocol::request::{Joined, MemberGateway, Request, Response};
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardMap};
 use isx_protocol::text;
 use isx_security::ca::request_key;
@@ -171,15 +171,15 @@ impl Joins {
         Some((waiting.session, waiting.tag, response))
     }
 
-    fn certify(&self, mut node: NodeInfo, csr_pem: &str, map: &ShardMap) -> Response {
+    fn certify(&self, node: NodeInfo, csr_pem: &str, map: &ShardMap) -> Response {
         let current = self.shared.credentials.current();
         let Some(authority) = current.node_signer() else {
             return Response::Error(keyless(&[]));
         };
-        match authority.sign_node_request_at(csr_pem, node.id, &node.name, &hosts_at(&self.shared, &node.address)) {
+        match authority.sign_node_request_at(csr_pem, node.id, &node.name, &hosts_at(&node.address)) {
             Ok(certificate_pem) => {
                 tracing::info!(node = %node.id, name = node.name, address = node.address, "{} may join", node.id);
-                super::inheritance::describe(&self.shared.config, &mut node);
+                let (http, node_port) = (self.shared.config.http, self.shared.config.listen.port());
                 let members = map.nodes.values();
                 Response::Joined(Box::new(Joined {
                     cluster: self.shared.cluster,
@@ -190,6 +190,7 @@ impl Joins {
                         .cloned()
                         .collect(),
                     node,
+                    gateway: http.map(|listen| MemberGateway { listen, node_port }),
                 }))
             }
             Err(error) => Response::Error(WireError::new(Code::BadRequest, chain(&error))),

@@ -49,7 +49,7 @@ impl Material {
     pub(in crate::shell) fn paths(config: &Config) -> Vec<PathBuf> {
         let mut paths = vec![config.ca.clone(), config.certificate.clone(), config.key.clone()];
         paths.extend(config.ca_key.clone());
-        paths.extend(config.gateway_files().into_iter().flatten());
+        paths.extend(config.gateway_files.iter().flatten().cloned());
         paths
     }
 
@@ -72,7 +72,7 @@ impl Material {
                 .as_deref()
                 .map(|path| latest(read_key(path)?))
                 .transpose()?,
-            gateway: match config.gateway_files() {
+            gateway: match config.gateway_files.clone() {
                 Some([chain, key]) => Some((plain(read(&chain)?), plain(read_key(&key)?))),
                 None => None,
             },

@@ -10,7 +10,6 @@ use crate::shell::Shared;
 use crate::shell::os::clock::now_ms;
 use crate::shell::peers::link::Link;
 use crate::shell::telemetry::{chain, count};
-use isx_protocol::level;
 use isx_protocol::message::{CertificateMessage, Message};
 use isx_security::bundle::names_host;
 use isx_security::ca::{CSR_BYTES_MAX, certificate_request_at, requested_hosts};
@@ -29,7 +28,7 @@ pub(super) struct Reissue {
 
 impl Reissue {
     pub(super) async fn tend(&mut self, shared: &Arc<Shared>, keeper: &mut Keeper) {
-        if self.not_before.is_some_and(|at| Instant::now() < at) || !shared.requires_level(level::CERTIFICATES) {
+        if self.not_before.is_some_and(|at| Instant::now() < at) {
             return;
         }
         if is_outdated(shared, &shared.credentials.current()) {
@@ -46,18 +45,15 @@ impl Reissue {
 /// The hosts for this node's next certificate.
 fn hosts(shared: &Shared, loaded: &Loaded) -> Vec<String> {
     let gateway = shared.config.http.filter(|listen| !listen.ip().is_unspecified());
-    let mut hosts = hosts_at(shared, &shared.config.advertise);
+    let mut hosts = hosts_at(&shared.config.advertise);
     hosts.extend(gateway.map(|listen| host_of(&listen.to_string())));
     hosts.retain(|host| permits(&loaded.trusted[0].permitted, host));
     hosts
 }
 
 /// The hosts for the certificate of a node that advertises this address.
-pub(super) fn hosts_at(shared: &Shared, address: &str) -> Vec<String> {
-    match shared.requires_level(level::CERTIFICATES) {
-        true => vec![host_of(address), "localhost".to_owned()],
-        false => Vec::new(),
-    }
+pub(super) fn hosts_at(address: &str) -> Vec<String> {
+    vec![host_of(address), "localhost".to_owned()]
 }
 
 fn is_outdated(shared: &Shared, loaded: &Loaded) -> bool {

@@ -5,7 +5,6 @@ use super::material::Material;
 use crate::shell::Shared;
 use crate::shell::telemetry::chain;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::level;
 use isx_protocol::message::Role;
 use isx_protocol::request::Response;
 use isx_protocol::trust::{TrustState, TrustStep};
@@ -32,13 +31,6 @@ pub(in crate::shell) fn state(shared: &Shared, role: Role) -> Response {
 
 /// Returns the step's line for the audit trail.
 pub(super) async fn apply(shared: &Arc<Shared>, step: TrustStep) -> Result<String, WireError> {
-    if !shared.requires_level(level::CERTIFICATES) {
-        return Err(level::refusal(
-            Code::ProtocolVersion,
-            "rotating the CA",
-            level::CERTIFICATES,
-        ));
-    }
     let (node, current) = (shared.node, shared.credentials.current());
     let refuse = |why: &str| {
         WireError::new(

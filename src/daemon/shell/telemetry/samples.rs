@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use bytes::BytesMut;
-use isx_core::time::{Span, Time};
 use isx_protocol::id::ShardId;
 use isx_protocol::inspection::{
     SAMPLES_KEPT_S, SLOT_S, ShardTraffic, TRAFFIC_ENTITIES_MAX, TRAFFIC_SHARDS_MAX, Traffic, Usage,
 };
 use isx_protocol::key::Position;
+use isx_state::time::{Span, Time};
 
 const SLOT: Span = Span::secs(SLOT_S as u64);
 /// In a slot of the last minute. Unit: samples.

@@ -1,9 +1,9 @@
 //! The latest slow requests, and where their time went.
 use std::collections::VecDeque;
 
-use isx_core::state::LogSeq;
-use isx_core::time::{Span, Time};
 use isx_protocol::inspection::{SLOW_KEPT, SlowRequest};
+use isx_state::stored::LogSeq;
+use isx_state::time::{Span, Time};
 
 /// Log writes whose times are kept: seconds of them at any rate. Unit: writes.
 const WRITES_KEPT: usize = 4_096;

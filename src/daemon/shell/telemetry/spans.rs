@@ -1,5 +1,4 @@
-//! Where the spans of traces go: to the log, and with the feature `otlp` to a collector.
-#[cfg(feature = "otlp")]
+//! Where the spans of traces go: to the log, and to a collector if one is configured.
 mod otlp;
 
 use std::sync::Arc;
@@ -21,13 +20,10 @@ pub(in crate::shell) struct Spans {
 
 impl Spans {
     pub(in crate::shell) fn start(config: &Config, counters: &Arc<Counters>) -> Self {
-        #[cfg(feature = "otlp")]
         let collector = config
             .otlp
             .map(|address| otlp::start(address, config, counters.clone()));
         // Such a build refuses the setting.
-        #[cfg(not(feature = "otlp"))]
-        let collector = config.otlp.and(None);
         Self {
             collector,
             counters: counters.clone(),

@@ -273,6 +273,7 @@ fn users_get_certificates_as_the_directory_says() {
         let order = |order| Request::Order {
             order,
             id: RequestId::random(),
+            dry_run: false,
         };
         let mut root = dial(&cluster.authority.issue_client("root", Role::Admin).expect("issued")).await;
         let create = order(Order::CreateUser {

@@ -12,12 +12,12 @@ use crate::shell::clients::queue::IN_CORE_ALONE;
 use crate::shell::inbox::Report;
 use crate::shell::peers::link::Link;
 use crate::shell::telemetry::Counters;
-use isx_core::limits::{CHECKPOINT_EVERY, LEASE};
 use isx_core::shares::Held;
-use isx_core::time::Span;
 use isx_protocol::error::Code;
 use isx_protocol::message::{Message, RaftMessage};
 use isx_protocol::request::Response;
+use isx_state::limits::{CHECKPOINT_EVERY, LEASE};
+use isx_state::time::Span;
 
 #[test]
 fn a_write_is_answered_only_after_its_sync() {

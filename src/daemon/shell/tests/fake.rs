@@ -14,8 +14,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::PATIENCE;
 use crate::shell::machine::Machine;
-use isx_core::memory::Memory;
-use isx_core::state::{LogBatch, LogSeq, Recovered};
+use isx_state::memory::Memory;
+use isx_state::stored::{LogBatch, LogSeq, Recovered};
 use isx_store::{
     CheckpointJob, InstallJob, LogWriter, OpenError, Opened, SimDisk, SimFile, StateWriter, StoreIdentityCheck, Trim,
     WriteError,

@@ -20,11 +20,11 @@ use crate::shell::peers::link::Link;
 use crate::shell::telemetry::Counters;
 use isx_core::input::SessionId;
 use isx_core::shares::Held;
-use isx_core::state::LogSeq;
 use isx_protocol::codec;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::{Message, Principal};
 use isx_protocol::request::{Response, ResponseFrame};
+use isx_state::stored::LogSeq;
 
 /// How often one run interrupts a thread that could continue. `LOOM_MAX_PREEMPTIONS` overrides it.
 const PREEMPTIONS_MAX: usize = 3;

@@ -9,10 +9,10 @@ use raft::eraftpb::MessageType;
 
 use super::fake::{FakeDisk, Job};
 use isx_core::input::Input;
-use isx_core::state::{LogBatch, LogSeq};
-use isx_core::time::{Clock, Span, Time};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::{Message, RaftMessage};
+use isx_state::stored::{LogBatch, LogSeq};
+use isx_state::time::{Clock, Span, Time};
 
 /// The id of a `ForwardReply` that no core waits for. Its arrival shows that all earlier messages of its link have arrived.
 pub(super) const MARKER: u64 = u64::MAX;

@@ -19,11 +19,11 @@ use crate::shell::net::wire::Wire;
 use crate::shell::os::clock;
 use crate::shell::peers::link::Link;
 use crate::shell::{Shared, StopReason, Surroundings, start};
-use isx_core::limits::TICK;
 use isx_protocol::hello::HelloReply;
 use isx_protocol::message::{Message, Role};
 use isx_protocol::request::{NodeStatus, Request, RequestFrame, Response, ResponseFrame};
 use isx_security::tls::CLUSTER_NAME;
+use isx_state::limits::TICK;
 
 /// How long a request may take on the fake clock.
 pub(super) const TIMEOUT_MS: u32 = 2_000;

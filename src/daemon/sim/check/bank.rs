@@ -2,11 +2,12 @@
 //! if a refused deposit is not compensated (mutant `SkipsCompensation`), or if a refund is lost (`KeepsRefund`).
 use super::{Property, Violation};
 use crate::client::bank::{OPENING_BALANCE, accounts};
-use isx_core::entity::message::read_row;
-use isx_core::entity::tentative::{Sums, sums_rest};
-use isx_core::entity::{machine, outcomes};
-use isx_core::state::{State, StateError};
 use isx_protocol::key::{Position, RowKind, row_key};
+use isx_state::entity::messages::message::read_row;
+use isx_state::entity::pools::outcomes;
+use isx_state::entity::pools::tentative::{Sums, sums_rest};
+use isx_state::entity::write::machine;
+use isx_state::rows::{State, StateError};
 use serde_json::Value;
 
 /// Checks the accounts once all messages have arrived. `state_of` returns an entity's place and rows.

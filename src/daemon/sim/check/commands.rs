@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use raft::eraftpb::{EntryType, MessageType};
 
 use super::{Log, Property, Violation};
-use isx_core::command::{Command, Payload};
-use isx_core::limits::CAUGHT_UP_WITHIN;
 use isx_core::node::Node;
 use isx_core::replica::LOG_BASE;
-use isx_core::state::LogBatch;
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::Message;
 use isx_protocol::request::ReplicaChange;
+use isx_state::command::{Command, Payload};
+use isx_state::limits::CAUGHT_UP_WITHIN;
+use isx_state::stored::LogBatch;
 
 /// All such commands of a run.
 #[derive(Debug, Default)]

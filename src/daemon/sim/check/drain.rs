@@ -4,10 +4,10 @@
 use std::ops::ControlFlow;
 
 use crate::machine::Machine;
-use isx_core::entity::machine;
-use isx_core::state::State;
 use isx_protocol::key::{RowKind, split_row_key};
+use isx_state::entity::write::machine;
 use isx_state::row_kinds::{self, Lifetime};
+use isx_state::rows::State;
 
 /// A row of a pair that has nothing more to say to each other, or of something that has ended.
 pub(crate) fn rows_left<'a>(living: impl Iterator<Item = &'a Machine>) -> Option<String> {

@@ -4,9 +4,9 @@ use std::ops::ControlFlow;
 
 use super::Cover;
 use crate::machine::Machine;
-use isx_core::state::{State, StateError};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
+use isx_state::rows::{State, StateError};
 
 /// Something of that service. `rots`: the run damages blocks, and one may cover keys of which its node has no replica left to repair.
 pub(crate) fn remains<'a>(

@@ -10,16 +10,16 @@ use serde_json::Value;
 
 use super::{Property, Violation};
 use crate::client::{CHILDREN, Combined, LOOSE, PARENTS, RARE, RARE_CHILDREN};
-use isx_core::entity::machine::decode_head;
-use isx_core::entity::message::Letter;
-use isx_core::entity::schema::{aggregates, children};
 use isx_core::event::Event;
-use isx_core::state::{State, StateError};
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::schema::{Document, Schema};
+use isx_state::entity::messages::message::Letter;
+use isx_state::entity::schemas::schema::{aggregates, children};
+use isx_state::entity::write::machine::decode_head;
+use isx_state::rows::{State, StateError};
 
 /// All families of a run.
 #[derive(Debug, Default)]

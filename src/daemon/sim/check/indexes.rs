@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::{Property, Violation};
 use crate::machine::Machine;
-use isx_core::entity::machine::decode_head;
-use isx_core::state::State;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::schema::{Document, Schema, included, index};
+use isx_state::entity::write::machine::decode_head;
+use isx_state::rows::State;
 
 /// Compares each index with the entities that it is over; gives the number of entries.
 pub(crate) fn index_entries(schemas: &[(String, String)], machines: &[Machine]) -> Result<u64, Violation> {

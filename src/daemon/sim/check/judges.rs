@@ -6,9 +6,9 @@ use super::{
     Violation, Voters, Why, Work, replicas,
 };
 use isx_core::node::Node;
-use isx_core::state::ReplicaMeta;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::stored::ReplicaMeta;
 
 /// What they have seen so far.
 #[derive(Debug, Default)]

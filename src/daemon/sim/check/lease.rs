@@ -6,12 +6,12 @@ use raft::eraftpb::MessageType;
 
 use isx_core::effect::{Effect, Effects};
 use isx_core::input::Input;
-use isx_core::limits::LEASE;
 use isx_core::node::Node;
-use isx_core::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::message::{Message, SleepOffer};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::limits::LEASE;
+use isx_state::time::Time;
 
 use super::{Cover, Lead, Property, Violation};
 

@@ -9,17 +9,17 @@ use std::ops::ControlFlow;
 
 use super::{Property, Violation};
 use crate::client::BUDGET_MAX;
-use isx_core::entity::machine::decode_head;
-use isx_core::entity::message::{Letter, read_row};
-use isx_core::entity::tentative;
-use isx_core::entity::tentative::{Reservation, Sums};
 use isx_core::event::Event;
-use isx_core::state::{State, StateError};
-use isx_core::time::{Span, Time};
 use isx_protocol::activity::{Body, OperationState};
 use isx_protocol::codec;
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::tentative::Stage;
+use isx_state::entity::messages::message::{Letter, read_row};
+use isx_state::entity::pools::tentative;
+use isx_state::entity::pools::tentative::{Reservation, Sums};
+use isx_state::entity::write::machine::decode_head;
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Span, Time};
 
 /// All operations of a run.
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@ use raft::eraftpb::Entry;
 
 use super::told::{self, Durable};
 use super::{Property, Replica, Violation};
-use isx_core::state::{LogBatch, LogSeq, ReplicaMeta};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::message::RaftMessage;
+use isx_state::stored::{LogBatch, LogSeq, ReplicaMeta};
 
 /// The logs of all shards.
 #[derive(Debug, Default)]

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Property, Violation};
-use isx_core::entity::effects::Relay;
-use isx_core::entity::message::Letter;
 use isx_core::event::Event;
 use isx_protocol::activity::{Body, Sent};
 use isx_protocol::codec;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::Position;
+use isx_state::entity::messages::message::Letter;
+use isx_state::entity::write::effects::Relay;
 
 /// Sender, receiver, session, number: names a message for ever.
 type Name = (Position, Position, u64, u64);

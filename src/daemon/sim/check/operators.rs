@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use super::{Property, Violation};
-use isx_core::time::{Span, Time};
 use isx_protocol::calls::Kind;
 use isx_protocol::error::Proof;
 use isx_protocol::id::{NodeId, OpId, ShardId};
 use isx_protocol::op::{Goal, NodeChange, Op, OpView};
 use isx_protocol::operator::{Question, Told};
 use isx_protocol::request::{Request, Response, Written};
+use isx_state::time::{Span, Time};
 
 /// Session and tag.
 type Attempt = (u64, u64);

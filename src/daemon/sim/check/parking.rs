@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Property, Violation};
-use isx_core::entity::message::{Fate, Letter, ParkNews, Partner, parked_row, partner_row, read_row};
 use isx_core::event::Event;
-use isx_core::state::State;
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::Position;
+use isx_state::entity::messages::message::{Fate, Letter, ParkNews, Partner, parked_row, partner_row, read_row};
+use isx_state::rows::State;
 
 /// Sender, receiver, session, number: names a message for ever.
 pub type Name = (Position, Position, u64, u64);

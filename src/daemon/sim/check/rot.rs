@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use crate::machine::Machine;
-use isx_core::state::State;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::rows::State;
 
 /// The first error in reading all rows of a shard.
 ///

@@ -5,7 +5,7 @@ use super::{Property, Violation};
 use crate::client::Served;
 use crate::fault::Sickness;
 use crate::machine::Machine;
-use isx_core::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 impl Sickness {
     /// How long the cluster may take to adapt.

@@ -3,11 +3,11 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};
 
 use super::{Asked, Cover, Lead, Log, Once, Outcome, Property, Record, Replica, Same, Violation, judge_history};
-use isx_core::state::{LogBatch, ShardWrite};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::{Change, Condition, Written};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::stored::{LogBatch, ShardWrite};
 
 fn descriptor(id: u64, epoch: u64, start: &str, end: Option<&str>) -> ShardDescriptor {
     let end = end.map_or_else(|| Position::end_of("campaign"), |key| Position::new("campaign", key));

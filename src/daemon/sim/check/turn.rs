@@ -6,8 +6,8 @@ use super::{Property, Violation};
 use isx_core::effect::{Effect, Effects};
 use isx_core::event::Event;
 use isx_core::node::Node;
-use isx_core::state::LogBatch;
 use isx_protocol::id::{NodeId, ShardId};
+use isx_state::stored::LogBatch;
 
 /// The sizes of all log entries, and where a node's replicas stood before its turn.
 #[derive(Debug, Default)]

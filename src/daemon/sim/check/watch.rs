@@ -12,7 +12,7 @@ use isx_protocol::change::{Changed, Cursor};
 use isx_protocol::history::VersionChange;
 use isx_protocol::id::ClusterId;
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::request::Request;
+use isx_protocol::request::{ChangeContent, Request};
 use isx_protocol::shard_map::ShardMap;
 
 /// What a reader knows of each key: the last version, and whether that removed the entity.
@@ -106,15 +106,16 @@ impl Watcher {
             Some(_) => 0,
         };
         match self.versions {
-            Some(_) => Request::Versions {
+            Some(_) => Request::Changes {
                 ranges,
+                content: ChangeContent::Versions,
                 limit: if documents { limit } else { 1 + limit % 3 },
                 wait_ms,
             },
             None => Request::Changes {
                 ranges,
                 limit,
-                documents,
+                content: ChangeContent::with_documents(documents),
                 wait_ms,
             },
         }

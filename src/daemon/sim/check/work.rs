@@ -6,9 +6,9 @@
 //! these lists show what took effect, how often, and in which order.
 use std::collections::{BTreeMap, BTreeSet};
 
-use isx_core::time::Time;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, InboxMessage};
+use isx_state::time::Time;
 use serde_json::Value;
 
 use super::{Property, Violation};

@@ -98,7 +98,7 @@ impl Client {
             condition: Condition::Always,
             change: Change::Commit(commit.returning()),
         };
-        self.begin(turn, Kind::Bank, Request::Write(write), Role::Writer);
+        self.begin(turn, Kind::Bank, Request::write(write, None), Role::Writer);
     }
 
     pub(super) fn take_bank(&mut self, request: &Request, response: Response) -> Result<(), Violation> {

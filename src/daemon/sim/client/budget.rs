@@ -2,12 +2,12 @@
 use super::task::{BudgetKind, Kind};
 use super::{Client, Turn, unexpected};
 use crate::check::{Property, Violation};
-use isx_core::time::{Span, Time};
 use isx_protocol::error::Code;
 use isx_protocol::key::Position;
 use isx_protocol::message::Role;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use isx_protocol::tentative::Tentative;
+use isx_state::time::{Span, Time};
 
 /// What such a client remembers.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl Client {
             change,
         };
         let kind = Kind::Budget(kind);
-        self.begin(turn, kind, Request::Write(write), Role::Writer);
+        self.begin(turn, kind, Request::write(write, None), Role::Writer);
     }
 
     pub(super) fn take_budget(
@@ -99,7 +99,12 @@ impl Client {
         now: Time,
     ) -> Result<(), Violation> {
         match (response, request) {
-            (Response::Written(written), Request::Write(write)) => {
+            (
+                Response::Written(written),
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => {
                 let of = Position::new(&write.service, &write.key);
                 for sent in &written.sent {
                     if let Some(operation) = sent.operation {
@@ -112,7 +117,7 @@ impl Client {
                 }
                 Ok(())
             }
-            (Response::Error(error), Request::Write(_)) if ALLOWED.contains(&error.code) => Ok(()),
+            (Response::Error(error), Request::Write { dry_run: false, .. }) if ALLOWED.contains(&error.code) => Ok(()),
             (Response::Entity(found), _) => {
                 // Clocks of nodes may differ from the world's by a little.
                 let early = |since: &Time| now.since(*since) < Span::millis(LASTS_MS / 10 * 9);

@@ -76,13 +76,16 @@ impl Client {
     }
 
     pub(super) fn write_to(&mut self, key: &str, change: Change) -> Request {
-        Request::Write(Write {
-            service: SERVICE.to_owned(),
-            key: key.to_owned(),
-            id: self.request_id(),
-            condition: Condition::Always,
-            change,
-        })
+        Request::write(
+            Write {
+                service: SERVICE.to_owned(),
+                key: key.to_owned(),
+                id: self.request_id(),
+                condition: Condition::Always,
+                change,
+            },
+            None,
+        )
     }
 
     pub(super) fn take_call(
@@ -96,7 +99,9 @@ impl Client {
             Response::Written(_) => turn.work.accepted(job),
             Response::Inbox(answer) if let InboxResponse::Call(state) = &**answer => {
                 turn.work.told(job, state)?;
-                if let Request::Write(write) = request
+                if let Request::Write {
+                    write, dry_run: false, ..
+                } = request
                     && matches!(&write.change, Change::Inbox(change) if change.as_call().is_some())
                     && self.rng.u32(..if *state == CallState::Queued { 2 } else { 10 }) == 0
                 {
@@ -110,8 +115,7 @@ impl Client {
                     return Ok(Next::Then(Kind::Call(job), fetch));
                 }
             }
-            // Deadlines and cancelling need feature level 3.
-            Response::Error(error) if matches!(error.code, Code::DiskFull | Code::ProtocolVersion) => {}
+            Response::Error(error) if error.code == Code::DiskFull => {}
             _ => return Err(unexpected(request, &response)),
         }
         Ok(Next::Done)

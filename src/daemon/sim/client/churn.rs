@@ -41,12 +41,15 @@ impl Client {
             condition: Condition::Always,
             change,
         };
-        self.begin(turn, Kind::Churn, Request::Write(write), Role::Writer);
+        self.begin(turn, Kind::Churn, Request::write(write, None), Role::Writer);
     }
 
     /// S9 VER: each write of a key gets a higher version than this client's last one.
     pub(super) fn take_churn(&mut self, request: &Request, response: Response) -> Result<(), Violation> {
-        let Request::Write(write) = request else {
+        let Request::Write {
+            write, dry_run: false, ..
+        } = request
+        else {
             return Err(unexpected(request, &response));
         };
         self.ids.answered(write.id);

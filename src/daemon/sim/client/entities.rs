@@ -7,7 +7,7 @@ use crate::check::{Asked, Moment, Outcome, Property, Record, Violation, What};
 use isx_protocol::error::{Code, Proof, WireError};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::message::Role;
-use isx_protocol::request::{Change, Condition, ListItem, Request, Response, Write, Written};
+use isx_protocol::request::{Change, Condition, ListContent, ListItem, Request, Response, Write, Written};
 
 impl Client {
     pub(super) fn start_entities(&mut self, turn: &mut Turn<'_>) {
@@ -54,7 +54,7 @@ impl Client {
                         Change::Post(_) => Change::Post(other),
                         _ => Change::Put(other),
                     };
-                    return self.begin(turn, Kind::Reuse, Request::Write(write), Role::Writer);
+                    return self.begin(turn, Kind::Reuse, Request::write(write, None), Role::Writer);
                 }
                 (Condition::Always, Change::Put(self.document(&tag)))
             }
@@ -99,7 +99,9 @@ impl Client {
             }
             (&Kind::Write(record), Response::Written(written)) => {
                 self.written(record, &written, turn)?;
-                if let Request::Write(write) = task.request
+                if let Request::Write {
+                    write, dry_run: false, ..
+                } = task.request
                     && let Some(before) = self.last_written.replace(write)
                 {
                     // It is not used again, whatever is still on its way.
@@ -234,9 +236,10 @@ impl Client {
         (asked_at, moment): (Moment, Moment),
         items: &[ListItem],
     ) -> Result<(), Violation> {
-        let Request::List { from, documents, .. } = request else {
+        let Request::List { from, content, .. } = request else {
             return Ok(());
         };
+        let documents = &(*content == isx_protocol::request::ListContent::Documents);
         let service = from.parts().0;
         let bad = |text: String| Err(Violation::new(Property::Calm, format!("{request:?}: {text}")));
         // An answer is of one shard, and a hashed service has two at least.
@@ -309,7 +312,7 @@ impl Client {
             condition,
             change,
         };
-        (self.records.len() - 1, Request::Write(write))
+        (self.records.len() - 1, Request::write(write, None))
     }
 
     fn document(&mut self, tag: &str) -> Bytes {
@@ -338,6 +341,6 @@ pub(super) fn list(from: Position, to: Position, documents: bool, limit: u32) ->
         from,
         to,
         limit,
-        documents,
+        content: ListContent::with_documents(documents),
     }
 }

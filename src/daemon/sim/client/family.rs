@@ -155,7 +155,7 @@ impl Client {
             change,
         };
         let kind = Kind::Family(kind);
-        self.begin(turn, kind, Request::Write(write), Role::Writer);
+        self.begin(turn, kind, Request::write(write, None), Role::Writer);
     }
 
     /// Looks what is parked, or does something about what it has seen.
@@ -182,7 +182,7 @@ impl Client {
             id: self.request_id(),
             ..about(&from, &to, action)
         };
-        (Kind::Family(FamilyKind::Mend), Request::Write(write))
+        (Kind::Family(FamilyKind::Mend), Request::write(write, None))
     }
 
     pub(super) fn take_family(
@@ -197,7 +197,13 @@ impl Client {
             (FamilyKind::Schemas, Response::Error(error), _) if error.code == Code::VersionConflict => {
                 self.family.version += 1;
             }
-            (FamilyKind::Write, Response::Written(written), Request::Write(write)) => {
+            (
+                FamilyKind::Write,
+                Response::Written(written),
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => {
                 self.sent
                     .push((Position::new(&write.service, &write.key), written.sent));
             }
@@ -209,7 +215,13 @@ impl Client {
                 let named = |parked: &ParkedView| (from.clone(), to.clone(), parked.session, parked.number);
                 self.family.parked = view.parked.iter().map(named).collect();
             }
-            (FamilyKind::Mend, Response::Written(written), Request::Write(write)) => {
+            (
+                FamilyKind::Mend,
+                Response::Written(written),
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => {
                 self.sent
                     .push((Position::new(&write.service, &write.key), written.sent));
             }

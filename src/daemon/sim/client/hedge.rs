@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Act, Client, Turn};
 use crate::check::{Property, Violation};
-use isx_core::time::Span;
 use isx_protocol::error::{Code, Proof, WireError};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
+use isx_state::time::Span;
 
 /// The entities that such clients patch. No other client changes them.
 pub const HEDGED: [(&str, &str); 4] = [
@@ -158,7 +158,7 @@ impl Client {
                 name: format!("client-{}", self.number),
                 role: Role::Writer,
             },
-            request: Box::new(Request::Write(hedged.write.clone())),
+            request: Box::new(Request::write(hedged.write.clone(), None)),
         });
     }
 

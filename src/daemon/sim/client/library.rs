@@ -7,11 +7,11 @@ use super::task::Task;
 use super::{Act, Client, Turn};
 use crate::check::{Moment, Property, Violation};
 use isx_client_machine::{Call, Clock, Effect, Input, Link, Outcome, View, learn, position_of};
-use isx_core::time::{Span, Time};
 use isx_protocol::error::Proof;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request, Response, RouteHint};
+use isx_state::time::{Span, Time};
 
 /// After so long without an answer the route is fetched, and the call may hedge.
 const SILENT_AFTER: Span = Span::millis(150);

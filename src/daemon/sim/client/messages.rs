@@ -2,12 +2,12 @@
 use super::task::Kind;
 use super::{Client, Turn, unexpected};
 use crate::check::Violation;
-use isx_core::entity::effects::Relay;
 use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::key::Position;
 use isx_protocol::message::Role;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
+use isx_state::entity::write::effects::Relay;
 
 impl Client {
     pub(super) fn start_messages(&mut self, turn: &mut Turn<'_>) {
@@ -46,12 +46,17 @@ impl Client {
             condition,
             change,
         };
-        self.begin(turn, Kind::Mail, Request::Write(write), Role::Writer);
+        self.begin(turn, Kind::Mail, Request::write(write, None), Role::Writer);
     }
 
     pub(super) fn take_mail(&mut self, request: &Request, response: Response) -> Result<(), Violation> {
         match (response, request) {
-            (Response::Written(written), Request::Write(write)) => {
+            (
+                Response::Written(written),
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => {
                 let from = Position::new(&write.service, &write.key);
                 self.sent.push((from, written.sent));
                 Ok(())

@@ -27,7 +27,6 @@ use self::hedge::Hedger;
 use self::task::{Attempt, FamilyKind, Kind, Step, Task, position_of};
 use self::visits::Visits;
 use crate::check::{Moment, Once, Property, Record, Violation, Watcher, Work};
-use isx_core::time::{Span, Time};
 use isx_protocol::activity::Sent;
 use isx_protocol::client_record::RequestIds;
 use isx_protocol::error::{Class, Code};
@@ -37,6 +36,7 @@ use isx_protocol::key::Position;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response, RouteHint, Write};
 use isx_protocol::shard_map::ShardMap;
+use isx_state::time::{Span, Time};
 
 pub mod bank;
 mod budget;
@@ -540,12 +540,6 @@ impl Client {
                 watcher.restart();
                 Ok(())
             }
-            // A shard streams versions only once its upgrade is finalized. The watcher must still reach the end of the run's changes.
-            (Kind::Watch, Response::Error(error))
-                if error.code == Code::ProtocolVersion && matches!(request, Request::Versions { .. }) =>
-            {
-                Ok(())
-            }
             (Kind::Map | Kind::Watch, response) => Err(unexpected(request, &response)),
             (Kind::Order, _) => Ok(()),
             (Kind::Churn, response) => self.take_churn(request, response),
@@ -575,7 +569,7 @@ impl Client {
                 let Some(mut write) = left.pop_front() else { return };
                 write.id = self.request_id();
                 let kind = Kind::Family(FamilyKind::Mend);
-                self.begin(turn, kind, Request::Write(write), Role::Admin);
+                self.begin(turn, kind, Request::write(write, None), Role::Admin);
             }
             Mode::Operator => self.start_operator(turn),
             Mode::Orders => self.start_order(turn),

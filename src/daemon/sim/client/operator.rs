@@ -91,6 +91,7 @@ fn choose_op(
                 shard: shard.id,
                 for_ms,
                 id,
+                dry_run: false,
             };
         }
         10 => return order(rng, shard, nodes, id),
@@ -117,7 +118,12 @@ fn choose_op(
         },
         2..=4 => {
             let change = NodeChange::Undrain;
-            return Request::ChangeNode { node, change, id };
+            return Request::ChangeNode {
+                node,
+                change,
+                id,
+                dry_run: false,
+            };
         }
         5 => Goal::Rebalance,
         6 => {
@@ -128,7 +134,11 @@ fn choose_op(
                 auto_rebalance: rng.bool(),
                 ..Settings::default()
             };
-            return Request::SetSettings { settings, id };
+            return Request::SetSettings {
+                settings,
+                id,
+                dry_run: false,
+            };
         }
         7 => Goal::Merge {
             left: shard.id,
@@ -152,6 +162,7 @@ fn choose_op(
         at: (rng.u32(..8) == 0).then_some(1),
         undoes: None,
         id,
+        dry_run: false,
     }
 }
 
@@ -207,7 +218,11 @@ fn order(rng: &mut fastrand::Rng, shard: &ShardDescriptor, nodes: &[NodeId], id:
             unmet: rng.bool(),
         },
     };
-    Request::Order { order, id }
+    Request::Order {
+        order,
+        id,
+        dry_run: false,
+    }
 }
 
 fn choose_merge(rng: &mut fastrand::Rng, shards: &[&ShardDescriptor], id: RequestId) -> Option<(Step, Request)> {
@@ -258,6 +273,7 @@ fn choose_merge(rng: &mut fastrand::Rng, shards: &[&ShardDescriptor], id: Reques
                 at: None,
                 undoes: None,
                 id,
+                dry_run: false,
             },
         ));
     }
@@ -405,7 +421,11 @@ impl Client {
         }
         let shard = &shards[self.rng.usize(..shards.len())];
         let to = turn.stage.nodes[self.rng.usize(..turn.stage.nodes.len())];
-        let request = Request::TransferLeader { shard: shard.id, to };
+        let request = Request::TransferLeader {
+            shard: shard.id,
+            to,
+            dry_run: false,
+        };
         self.begin(turn, Kind::Transfer, request, Role::Admin);
     }
 

@@ -22,10 +22,12 @@ impl Client {
                     role: Role::Viewer,
                 },
                 id,
+                dry_run: false,
             },
             4..6 => Request::Order {
                 order: Order::RemoveUser { name },
                 id,
+                dry_run: false,
             },
             6..14 => Request::Question(Question::Users { name: None }),
             14..18 => Request::ListOps { all: true },
@@ -38,16 +40,19 @@ impl Client {
                 node,
                 change: NodeChange::Label([(name, Some("x".to_owned()))].into()),
                 id,
+                dry_run: false,
             },
             28 => Request::HoldShard {
                 shard: ShardId(self.rng.u64(1..4)),
                 for_ms: self.rng.u64(..900),
                 id,
+                dry_run: false,
             },
             29 => Request::ChangeNode {
                 node: turn.stage.nodes[0],
                 change: NodeChange::Undrain,
                 id,
+                dry_run: false,
             },
             _ => Request::StartOp {
                 goal: Goal::Drain {
@@ -60,6 +65,7 @@ impl Client {
                 at: (self.rng.u32(..4) == 0).then_some(1),
                 undoes: None,
                 id,
+                dry_run: false,
             },
         };
         self.begin(turn, Kind::Order, request, Role::Admin);

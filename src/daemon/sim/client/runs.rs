@@ -1,12 +1,12 @@
 //! Clients and workers of a workflow. `check/runs.rs` judges the result.
 //!
 //! A run takes two steps, waits for a child and for a refused call, waits for a signal or a timeout, and then completes or restarts.
-use isx_core::time::Span;
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite, Selection, Task};
 use isx_protocol::message::Role;
 use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::workflow::{self, JournalCursor, JournalPage, Then, TurnEntry, TurnState};
+use isx_state::time::Span;
 use serde_json::{Value, json};
 
 use super::task::Kind;
@@ -35,7 +35,7 @@ fn entries_of(page: &JournalPage) -> Vec<Value> {
 
 /// Whether the request concerns a run.
 pub(super) fn is_for_run(request: &Request) -> bool {
-    matches!(request, Request::Write(Write { service, .. }) | Request::Inbox { service, .. } if service == SERVICE)
+    matches!(request, Request::Write { write: Write { service, .. }, dry_run: false, .. } | Request::Inbox { service, .. } if service == SERVICE)
 }
 
 /// The entries and the end of the next turn. `value` tells one execution of a step from all others.
@@ -84,10 +84,13 @@ fn next_turn(key: &str, known: &[Value], now_ms: u64, value: u64) -> (Vec<Value>
 
 impl Client {
     fn write_to_run(&mut self, key: &str, change: Change) -> Request {
-        Request::Write(Write {
-            id: self.request_id(),
-            ..Write::new(SERVICE, key, change)
-        })
+        Request::write(
+            Write {
+                id: self.request_id(),
+                ..Write::new(SERVICE, key, change)
+            },
+            None,
+        )
     }
 
     /// Starts, signals, cancels, deletes or awaits a run.
@@ -148,7 +151,10 @@ impl Client {
                 then,
             };
             let request = self.write_to_run(key, InboxWrite::Turn(Box::new(write)).into());
-            if let Request::Write(write) = &request {
+            if let Request::Write {
+                write, dry_run: false, ..
+            } = &request
+            {
                 self.agenda.journals.insert(write.id, [known, &entries].concat());
             }
             let is_late = copy > 0 || self.errs(12);
@@ -195,12 +201,17 @@ impl Client {
             }
             (
                 InboxResponse::Turn(receipt),
-                Request::Write(Write {
-                    key,
-                    id,
-                    change: Change::Inbox(write),
+                Request::Write {
+                    write:
+                        Write {
+                            key,
+                            id,
+                            change: Change::Inbox(write),
+                            ..
+                        },
+                    dry_run: false,
                     ..
-                }),
+                },
             ) => {
                 // A copy of the turn finds nothing here, and does not continue.
                 let Some(mut known) = self

@@ -1,13 +1,13 @@
 //! One request of a client, from its first attempt to its end.
 use super::{Act, Client, Mode, Next, Stage, Turn};
 use crate::check::{Moment, Outcome};
-use isx_core::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::target::Target;
+use isx_state::time::{Span, Time};
 
 /// A read or a write of an entity, from its first attempt to its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -184,7 +184,12 @@ impl Task {
     pub(super) fn served(&self, now: Time) -> Option<Served> {
         let (entity, is_write) = match (&self.kind, &self.request) {
             (Kind::Read, Request::Get { service, key }) => ((service.clone(), key.clone()), false),
-            (Kind::Write(_) | Kind::Mail, Request::Write(write)) => ((write.service.clone(), write.key.clone()), true),
+            (
+                Kind::Write(_) | Kind::Mail,
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => ((write.service.clone(), write.key.clone()), true),
             _ => return None,
         };
         Some(Served {
@@ -253,7 +258,12 @@ impl Client {
         self.next_tag += 1;
         task.waits_for = Some(tag);
         let write = match (&task.kind, &task.request) {
-            (Kind::Write(_), Request::Write(write)) => Some(write.id),
+            (
+                Kind::Write(_),
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => Some(write.id),
             _ => None,
         };
         let attempt = Attempt {
@@ -364,12 +374,14 @@ pub(super) fn op(next: Option<(Step, Request)>) -> Next {
 pub(super) fn position_of(request: &Request) -> Option<Position> {
     match request {
         Request::Get { service, key } | Request::ShowRequest { service, key, .. } => Some(Position::new(service, key)),
-        Request::Write(write) if write.key.is_empty() => Some(Position::new(&write.service, &write.id.entity_key())),
-        Request::Write(write) => Some(Position::new(&write.service, &write.key)),
+        Request::Write {
+            write, dry_run: false, ..
+        } if write.key.is_empty() => Some(Position::new(&write.service, &write.id.entity_key())),
+        Request::Write {
+            write, dry_run: false, ..
+        } => Some(Position::new(&write.service, &write.key)),
         Request::List { from, .. } => Some(from.clone()),
-        Request::Changes { ranges, .. } | Request::Versions { ranges, .. } => {
-            ranges.first().map(|since| since.range.start.clone())
-        }
+        Request::Changes { ranges, .. } => ranges.first().map(|since| since.range.start.clone()),
         _ => None,
     }
 }

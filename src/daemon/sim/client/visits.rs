@@ -8,7 +8,6 @@ use super::entities::list;
 use super::task::{Kind, VisitKind};
 use super::{Client, Mode, Turn, unexpected};
 use crate::check::{Property, Violation};
-use isx_core::time::{Span, Time};
 use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::generation;
@@ -16,6 +15,7 @@ use isx_protocol::key::Position;
 use isx_protocol::message::Role;
 use isx_protocol::operator::Order;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
+use isx_state::time::{Span, Time};
 
 /// What such a client remembers.
 #[derive(Debug, Default)]
@@ -121,13 +121,16 @@ impl Client {
     }
 
     fn visit(&mut self, key: String, change: Change) -> Request {
-        Request::Write(Write {
-            service: VISITED.to_owned(),
-            key,
-            id: self.request_id(),
-            condition: Condition::Always,
-            change,
-        })
+        Request::write(
+            Write {
+                service: VISITED.to_owned(),
+                key,
+                id: self.request_id(),
+                condition: Condition::Always,
+                change,
+            },
+            None,
+        )
     }
 
     pub(super) fn start_drop(&mut self, turn: &mut Turn<'_>) {
@@ -148,7 +151,14 @@ impl Client {
             _ if self.rng.bool() => (VisitKind::Map, super::WHOLE_MAP),
             (Mode::DropOut, Some(_)) if let Some(rule) = self.rule_of_visits() => {
                 let (order, id) = (Order::RemoveRule(rule), self.request_id());
-                (VisitKind::Order, Request::Order { order, id })
+                (
+                    VisitKind::Order,
+                    Request::Order {
+                        order,
+                        id,
+                        dry_run: false,
+                    },
+                )
             }
             (_, Some(number)) => {
                 let drop = Request::DropService {
@@ -215,7 +225,13 @@ impl Client {
                 self.visits.live.insert(written.key);
                 self.visits.step = Step::Look;
             }
-            (VisitKind::Send | VisitKind::Delete, Response::Written(written), Request::Write(write)) => {
+            (
+                VisitKind::Send | VisitKind::Delete,
+                Response::Written(written),
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => {
                 self.sent
                     .push((Position::new(&write.service, &write.key), written.sent));
             }

@@ -2,7 +2,6 @@
 //! makes no mistakes. `check/work.rs` judges the result.
 use std::collections::BTreeMap;
 
-use isx_core::time::{Span, Time};
 use isx_protocol::commit::Commit;
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{
@@ -12,6 +11,7 @@ use isx_protocol::inbox::{
 use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::timer::{Schedule, Timer};
+use isx_state::time::{Span, Time};
 use serde_json::json;
 
 use super::calls::{FLEETING, HANDLERS, LASTING, SERVICE, query};
@@ -98,12 +98,9 @@ impl Client {
             lease_ms: self.rng.u32(150..400),
             wait_ms: self.rng.u32(..300),
         });
-        match self.rng.u32(..3) {
-            0 => Request::Pull(pull),
-            draw => Request::PullAssignments {
-                pull,
-                isolates: draw == 1,
-            },
+        Request::Pull {
+            pull,
+            isolates: self.rng.u32(..3) == 1,
         }
     }
 
@@ -317,7 +314,10 @@ impl Client {
             }
             _ => return Err(unexpected(request, &response)),
         };
-        let tasks = answer.clone().into_assignments().filter(|_| request.is_pull());
+        let tasks = match answer {
+            InboxResponse::Assignments(all) if request.is_pull() => Some(all.clone()),
+            _ => None,
+        };
         if let InboxResponse::EarlyReceipt { receipt, version } = answer
             && let Some(remainder) = runs.last().and_then(|run| self.agenda.remainders.remove(run))
             && receipt.committed as usize == runs.len()
@@ -360,7 +360,12 @@ impl Client {
                     self.plan_task(task.clone(), turn.now);
                 }
             }
-            (InboxResponse::Receipt(receipt) | InboxResponse::EarlyReceipt { receipt, .. }, Request::Write(write)) => {
+            (
+                InboxResponse::Receipt(receipt) | InboxResponse::EarlyReceipt { receipt, .. },
+                Request::Write {
+                    write, dry_run: false, ..
+                },
+            ) => {
                 let Some((committed, rest)) = runs.split_at_checked(receipt.committed as usize) else {
                     return Err(unexpected(request, &response));
                 };

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use super::World;
 use crate::check::{Property, Violation};
-use isx_core::time::Span;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::message::Role;
 use isx_protocol::operator::Order;
+use isx_state::time::Span;
 
 /// Keeps the number of users well below the directory's limit.
 const ORDERS_MAX: u64 = 200;

@@ -10,17 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use isx_core::backup::audit::Audit;
-use isx_core::backup::manifest::{Chunk, Manifest};
-use isx_core::backup::record::{self, Record};
-use isx_core::backup::restore::Restore;
-use isx_core::backup::{Cluster, cut, json};
 use isx_core::effect::RowChanges;
-use isx_core::entity::machine::decode_head;
-use isx_core::entity::message::Tally;
 use isx_core::input::Input;
-use isx_core::state::StateError;
-use isx_core::time::{Span, Time};
 use isx_protocol::backup::NodeStep;
 use isx_protocol::codec;
 use isx_protocol::error::{Class, Code, WireError};
@@ -28,6 +19,15 @@ use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::{KeyRange, RowKind, split_row_key};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
+use isx_state::backup::audit::Audit;
+use isx_state::backup::manifest::{Chunk, Manifest};
+use isx_state::backup::record::{self, Record};
+use isx_state::backup::restore::Restore;
+use isx_state::backup::{Cluster, cut, json};
+use isx_state::entity::messages::message::Tally;
+use isx_state::entity::write::machine::decode_head;
+use isx_state::rows::StateError;
+use isx_state::time::{Span, Time};
 
 use super::cluster_views::Audited;
 use super::looking::LOOKER;

@@ -4,9 +4,9 @@ use crate::check::Violation;
 use crate::client::{Act, Client, Turn};
 use crate::trace::BriefRequest;
 use isx_core::input::SessionId;
-use isx_core::time::Time;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::request::{Response, RouteHint};
+use isx_state::time::Time;
 
 impl World {
     /// An answer leaves the process, unless it has grown too old under its lease.

@@ -7,14 +7,14 @@ use super::ending::BACK;
 use super::views::{Listing, shows};
 use crate::check::{Property, Violation};
 use crate::client::WHOLE_MAP;
-use isx_core::time::Span;
 use isx_protocol::audit::AUDIT_KEPT;
 use isx_protocol::id::NodeId;
-use isx_protocol::level::{self, NodeLevels};
+use isx_protocol::level;
 use isx_protocol::op::Goal;
 use isx_protocol::operator::{Question, ShardEventKind, Told};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::time::Span;
 
 /// An attempt that belongs in the audit trail.
 pub(super) struct Audited {
@@ -130,11 +130,11 @@ impl World {
             let (shard, service) = (&replica.shard, replica.shard.range.service());
             let leader = self.judges.lead.newest(shard.id).map(|(_, leader)| leader);
             shows(&(id, shard.id, "leads"), replica.state == "leader", leader == Some(id))?;
-            let (levels, is_estimate) = (NodeLevels::of(&status), level::is_estimate(&status, replica));
+            let (levels, is_estimate) = (status.levels, replica.is_estimate);
             shows(&(id, "level"), levels.shards, levels.active)?;
             shows(
                 &(id, shard.id, "recounts"),
-                is_estimate && levels.active >= level::EXACT_TOTALS,
+                is_estimate && levels.active >= level::SERVED,
                 false,
             )?;
             if let Some(listing) = listings.get(service).filter(|_| !is_estimate) {

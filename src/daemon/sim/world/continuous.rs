@@ -4,7 +4,6 @@
 //! give the same cut, and the cut of a cluster at rest equals its rows. L2 DRAIN: the frontier moves after the last fault.
 use std::collections::BTreeMap;
 
-use isx_core::time::{Span, Time};
 use isx_protocol::error::WireError;
 use isx_protocol::journal::{FollowStep, Gap, JournalStep};
 use isx_protocol::schema::index;
@@ -17,6 +16,7 @@ use isx_state::backup::follow::{ask_directory, at_every_shard};
 use isx_state::backup::manifest::{Chunk, Manifest};
 use isx_state::backup::record::{self, Record};
 use isx_state::backup::{Cluster, json};
+use isx_state::time::{Span, Time};
 
 use super::World;
 use super::backups::{Rows, broken};

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use super::{Event, World};
 use crate::check::{Property, Violation};
 use isx_core::input::Input;
-use isx_core::state::StateError;
-use isx_core::time::Span;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::message::{ChunkMark, ChunkPiece, RaftMessage, SnapshotPart};
+use isx_state::rows::StateError;
+use isx_state::time::Span;
 use isx_store::{Outgoing, SnapshotRows, Stage};
 
 /// One stream with a snapshot.

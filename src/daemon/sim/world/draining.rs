@@ -8,14 +8,14 @@ use super::{Event, World};
 use crate::check::{Ledger, Name, Property, Violation, rows_left};
 use crate::client::{CHILDREN, Client, Hedged, Mode, RARE_CHILDREN, about};
 
-use isx_core::entity::machine::read;
-use isx_core::entity::message::split_parked_rest;
-use isx_core::state::State;
-use isx_core::time::Span;
 use isx_protocol::activity::ActivityAction;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{Position, RowKind, split_partner_rest, split_row_key};
 use isx_protocol::request::{Change, Condition, Write};
+use isx_state::entity::messages::message::split_parked_rest;
+use isx_state::entity::write::machine::read;
+use isx_state::rows::State;
+use isx_state::time::Span;
 use isx_store::Store;
 
 /// Longest time from the end of all trouble to empty outboxes: the longest pause between two attempts, with room for the

@@ -11,10 +11,10 @@ use crate::window::Phase;
 use isx_core::effect::{Effect, Effects};
 use isx_core::event::Event as CoreEvent;
 use isx_core::input::Input;
-use isx_core::time::{Clock, Span, Time};
 use isx_protocol::codec;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{Message, PeerFrame};
+use isx_state::time::{Clock, Span, Time};
 
 impl World {
     pub(super) fn process_of(&mut self, machine: usize, boot: u64) -> Option<&mut Process> {

@@ -9,7 +9,7 @@ use crate::check::{
 use crate::client::{Mode, VISITED};
 use crate::fault::Fault;
 use crate::trace::Trace;
-use isx_core::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 /// Longest time from the end of all faults to every shard serving.
 pub(super) const BACK: Span = Span::secs(10);
@@ -342,7 +342,7 @@ impl World {
             windows: self.counts.windows.clone(),
             pairs: self.counts.pairs.clone(),
             struck: self.counts.struck.clone(),
-            marks: isx_core::marks::take(),
+            marks: isx_state::marks::take(),
             lanes: self.count_lanes(),
             lane_faults: self.counts.lane_faults.clone(),
             frames: self.frames,

@@ -10,7 +10,7 @@ use isx_protocol::backup::{DirectoryStep, ShardStep};
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{InboxQuery, InboxWrite};
 use isx_protocol::message::{Message, Principal, Role};
-use isx_protocol::request::{Change, Request, Response};
+use isx_protocol::request::{Change, ListContent, Request, Response};
 use isx_protocol::sample::Sampler;
 use isx_protocol::shard_map::Membership;
 
@@ -24,35 +24,42 @@ fn may_ask(role: Role, request: &Request) -> bool {
         Role::Nobody => is_among("Join"),
         Role::Viewer => {
             is_among(
-                "Get List Children ShowPair Activities ListActivities ShowRequest Operations Ledger Changes History",
+                "Get List Children ShowPair Activities ListActivities ShowRequest Ledger Changes History",
             ) || is_among(
                 "Map MapFrom Status Metrics VerifyShard Samples ListOps MayStop ShowSettings ShowSchemas Question",
-            ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect Scan ShowIndexes")
+            ) || is_among("Join Certificates Gateway StatusOf Inspect ShowIndexes")
                 || is_among("Reservations MessageOutcome ListInboxes HandlerStats Routes SchemaRevision")
                 || matches!(request, Request::Inbox { query, .. } if !matches!(query, InboxQuery::Extend { .. }))
                 || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None, .. } | DirectoryStep::Report { .. }))
                 || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. } | ShardStep::Journal(_) | ShardStep::ApplyCut(_) | ShardStep::Barrier))
-                || is_among("BackupNode Retained SearchHistory Versions")
+                || is_among("BackupNode Retained SearchHistory")
                 || matches!(request, Request::SignCertificate { user: None, .. })
                 // A renewal reads the certificates of the CAs.
                 || *request == Request::Trust(isx_protocol::trust::TrustStep::Show)
         }
         Role::Writer
-            if let Request::Write(write) = request
+            if let Request::Write { write, .. } = request
                 && let Change::Inbox(change) = &write.change =>
         {
             !matches!(**change, InboxWrite::Skip { .. } | InboxWrite::Clear { .. })
         }
-        Role::Writer => {
-            is_among("Write TryWrite TracedWrite ChosenIdWrite Pull PullAssignments Inbox")
-                || may_ask(Role::Viewer, request)
-        }
+        Role::Writer => is_among("Write Pull Inbox") || may_ask(Role::Viewer, request),
         Role::Admin => !is_step,
         Role::Node => {
             is_step
-                || is_among("List Samples TransferLeader")
+                || matches!(
+                    request,
+                    Request::List {
+                        content: ListContent::Keys | ListContent::Documents,
+                        ..
+                    }
+                )
+                || matches!(
+                    request,
+                    Request::Samples { .. } | Request::TransferLeader { dry_run: false, .. }
+                )
                 || matches!(request, Request::BackupShard { step, .. } if step.ends_journal())
-                || matches!(request, Request::Write(write) if matches!(write.change, Change::Reindex { .. }))
+                || matches!(request, Request::Write { write, dry_run: false, .. } if matches!(write.change, Change::Reindex { .. }))
         }
     }
 }

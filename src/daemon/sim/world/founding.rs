@@ -13,14 +13,14 @@ use crate::machine::{DiskManner, Machine};
 use crate::network::Network;
 use crate::schedule::Schedule;
 use crate::trace::Trace;
-use isx_core::limits::PENDING_REQUESTS_MAX;
-use isx_core::memory::Memory;
 use isx_core::node::{Hibernation, NodeConfig, ServiceConfig};
-use isx_core::state::StoreIdentity;
-use isx_core::time::{Span, Time};
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::key::{KeyOrder, even_hashes};
 use isx_protocol::shard_map::{Membership, NodeInfo};
+use isx_state::limits::PENDING_REQUESTS_MAX;
+use isx_state::memory::Memory;
+use isx_state::stored::StoreIdentity;
+use isx_state::time::{Span, Time};
 
 /// Clients that send each write several times.
 const HEDGERS: usize = 3;
@@ -30,7 +30,7 @@ const WORKERS: usize = 3;
 impl World {
     /// A cluster whose nodes have just been started for the first time.
     pub fn new(options: &Options) -> Self {
-        isx_core::marks::take();
+        isx_state::marks::take();
         let mut rng = fastrand::Rng::with_seed(stream(options.seed, 0));
         let nodes = match options.nodes {
             0 => [3, 5, 5][rng.usize(..3)],
@@ -181,7 +181,7 @@ impl World {
     }
 
     pub(super) fn bare(options: &Options, nodes: usize, plan: Plan, clients: usize, trace: Trace) -> Self {
-        isx_core::knobs::set(plan.knobs);
+        isx_state::knobs::set(plan.knobs);
         let cold = (0..plan.cold_keys).map(|at| key_at(at, plan.cold_keys) + "c");
         let keys = HOT_KEYS
             .iter()
@@ -397,7 +397,6 @@ impl World {
                 Span::secs(3_600)
             },
             skips: Default::default(),
-            planted: Default::default(),
         }
     }
 

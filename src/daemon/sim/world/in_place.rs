@@ -3,8 +3,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use isx_core::input::Input;
-use isx_core::state::StateError;
-use isx_core::time::Span;
 use isx_protocol::activity::ActivityAction;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, WireError};
@@ -17,6 +15,8 @@ use isx_state::backup::manifest::{Chunk, Manifest, Shard};
 use isx_state::backup::record::{Data, Record};
 use isx_state::backup::salvage::{Plan, Source};
 use isx_state::backup::{Cluster, json};
+use isx_state::rows::StateError;
+use isx_state::time::Span;
 use serde_json::json;
 
 use super::backups::{Rows, broken};
@@ -323,7 +323,7 @@ impl World {
     fn with_new_id(&mut self, write: Write) -> Request {
         self.in_place().writes += 1;
         let id = RequestId(u128::from(self.in_place().writes) << 100);
-        Request::Write(Write { id, ..write }).with_chosen_id()
+        Request::write(Write { id, ..write }, None).with_chosen_id()
     }
 
     fn transfer(&mut self, from: &Position, to: &Position) -> Request {

@@ -2,10 +2,10 @@
 //! shows the logs to `check/work.rs`.
 use std::collections::BTreeMap;
 
-use isx_core::time::Span;
 use isx_protocol::inbox::{HandlerStats, InboxQuery, InboxResponse};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
+use isx_state::time::Span;
 
 use super::World;
 use super::draining::DRAIN;

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::{HOUSEKEEPING, World};
 use crate::check::{Property, Violation, Voters, judge_leases, replicas};
-use isx_core::limits::CAUGHT_UP_WITHIN;
-use isx_core::state::{State, StateError};
-use isx_core::time::Span;
 use isx_protocol::extension;
 use isx_protocol::id::{NodeId, ShardId};
+use isx_state::limits::CAUGHT_UP_WITHIN;
+use isx_state::rows::{State, StateError};
+use isx_state::time::Span;
 
 impl World {
     /// Every checker looks at a node.

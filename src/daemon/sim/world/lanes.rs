@@ -3,9 +3,9 @@ use super::{HOUSEKEEPING, World};
 use crate::check::{Property, Violation};
 use crate::fault::Fault;
 use crate::network::Place;
-use isx_core::time::Span;
 use isx_protocol::lanes::HostLanes;
 use isx_protocol::op::Goal;
+use isx_state::time::Span;
 
 /// Unit: turns of housekeeping.
 const SCATTER_EVERY: u64 = 3;

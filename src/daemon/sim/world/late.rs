@@ -2,9 +2,9 @@
 use super::draining::DRAIN;
 use super::{Event, World};
 use crate::check::{Property, Violation};
-use isx_core::state::LogSeq;
-use isx_core::time::Span;
 use isx_protocol::message::Message;
+use isx_state::stored::LogSeq;
+use isx_state::time::Span;
 
 impl World {
     /// Some of what entities have for one another comes again after seconds or a minute, some at the very end.

@@ -2,9 +2,9 @@
 use super::{Event, World};
 use crate::client::Client;
 use isx_core::input::Input;
-use isx_core::state::LogSeq;
-use isx_core::time::Span;
 use isx_protocol::message::Message;
+use isx_state::stored::LogSeq;
+use isx_state::time::Span;
 
 /// Shortest and longest time that everything stands still. Unit: hours.
 const HOURS: std::ops::RangeInclusive<u64> = 1..=7_200;

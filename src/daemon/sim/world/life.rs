@@ -8,9 +8,9 @@ use crate::machine::{Process, StateJob};
 use isx_core::effect::Effects;
 use isx_core::input::Input;
 use isx_core::node::Node;
-use isx_core::time::{Span, Time};
 use isx_protocol::hello::NodeHello;
 use isx_state::local::{LocalRow, MissingVoters, Suspicion};
+use isx_state::time::{Span, Time};
 use isx_store::Merged;
 
 /// Starting, stopping, looking at nodes.

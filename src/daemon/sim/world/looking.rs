@@ -3,10 +3,10 @@ use super::World;
 use super::ending::BACK;
 use crate::check::{Property, Violation};
 use isx_core::input::{Input, SessionId};
-use isx_core::time::{Span, Time};
 use isx_protocol::error::Class;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
+use isx_state::time::{Span, Time};
 
 /// Clients' sessions count from 1.
 pub(super) const LOOKER: SessionId = SessionId(0);

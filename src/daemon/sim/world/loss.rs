@@ -7,11 +7,11 @@ use crate::check::{Property, Violation, replicas};
 use crate::fault::Fault;
 use crate::machine::Machine;
 use isx_core::replica::{LOG_BASE, Replica};
-use isx_core::time::{Span, Time};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId};
 use isx_protocol::op::{Goal, NodeChange, Settings};
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::{Membership, ReplicaRole, ShardDescriptor};
+use isx_state::time::{Span, Time};
 
 /// The machine that is lost.
 #[derive(Debug, Clone, Copy)]
@@ -275,9 +275,14 @@ impl World {
             node: machine.id,
             change: NodeChange::Undrain,
             id,
+            dry_run: false,
         });
         let mut asks: std::collections::VecDeque<Request> = undrained.collect();
-        asks.push_front(Request::SetSettings { settings, id });
+        asks.push_front(Request::SetSettings {
+            settings,
+            id,
+            dry_run: false,
+        });
         if loss.leaves {
             asks.push_front(Request::StartOp {
                 goal: Goal::Leave { node: lost },
@@ -287,6 +292,7 @@ impl World {
                 at: None,
                 undoes: None,
                 id,
+                dry_run: false,
             });
         }
         asks

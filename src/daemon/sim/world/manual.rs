@@ -8,12 +8,12 @@ use crate::fault::Plan;
 use crate::network::Weather;
 use crate::trace::{Trace, speaks_of_another};
 use isx_core::input::{Input, SessionId};
-use isx_core::limits::DISK_RESERVE_BYTES;
 use isx_core::node::Hibernation;
-use isx_core::time::{Span, Time};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::Request;
+use isx_state::limits::DISK_RESERVE_BYTES;
+use isx_state::time::{Span, Time};
 
 impl World {
     /// A cluster for a scenario, with one service and no node started.

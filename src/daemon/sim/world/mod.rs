@@ -27,12 +27,12 @@ use crate::network::Network;
 use crate::schedule::Schedule;
 use crate::trace::{BriefResponse, Trace};
 use isx_core::input::{Input, SessionId};
-use isx_core::state::LogSeq;
-use isx_core::time::{Span, Time};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{Message, Principal, Role, SliceSum};
 use isx_protocol::request::{Request, Response, RouteHint};
+use isx_state::stored::LogSeq;
+use isx_state::time::{Span, Time};
 
 mod access;
 mod backups;
@@ -383,7 +383,8 @@ impl World {
                     return self.lost(client, tag, false);
                 }
                 self.asked.insert((client, tag), machine);
-                let deletes = matches!(&*request, Request::Write(write) | Request::TracedWrite(write, _) if write.change.deletes());
+                let deletes =
+                    matches!(&*request, Request::Write { write, dry_run: false, .. } if write.change.deletes());
                 if deletes || request.role() >= Role::Admin && !request.is_dry_run() {
                     let call = if deletes {
                         isx_protocol::audit::DELETES

@@ -6,9 +6,9 @@ use crate::check::{SickReport, Violation};
 use crate::disk::Engine;
 use crate::fault::{Fault, Plan};
 use crate::window::{Step, Window};
-use isx_core::marks::Reached;
-use isx_core::time::{Span, Time};
 use isx_protocol::id::{ReplicaId, ShardId};
+use isx_state::marks::Reached;
+use isx_state::time::{Span, Time};
 
 /// What a run is like.
 #[derive(Debug, Clone)]

@@ -70,7 +70,7 @@ impl World {
                 condition: Condition::Always,
                 change: Change::Delete,
             };
-            for request in [Request::Write(write), Request::Get { service, key }] {
+            for request in [Request::write(write, None), Request::Get { service, key }] {
                 if self.look_until(&request, until)?.is_some() {
                     continue;
                 }

@@ -1,12 +1,12 @@
 //! Turns reclaiming on, and compares each replica's count of its residue with its rows (S22 SHOWN).
 use std::ops::ControlFlow;
 
-use isx_core::entity::machine::decode_head;
-use isx_core::state::State;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::level;
 use isx_protocol::operator::Order;
 use isx_protocol::reclaim::Residue;
+use isx_state::entity::write::machine::decode_head;
+use isx_state::rows::State;
 
 use super::World;
 use super::views::shows;
@@ -39,7 +39,7 @@ impl World {
             for replica in process
                 .node
                 .replicas()
-                .filter(|replica| replica.level() >= level::RECLAIMING)
+                .filter(|replica| replica.level() >= level::SERVED)
             {
                 let (range, mut found) = (&replica.shard.range, Residue::default());
                 let scanned = process.store.scan(&range.start.0, &range.end.0, &mut |row, value| {

@@ -3,10 +3,10 @@ use super::trouble::Relief;
 use super::{Event, World};
 use crate::fault::Fault;
 use isx_core::event::Event as CoreEvent;
-use isx_core::time::Span;
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId};
 use isx_protocol::op::{Goal, NodeChange};
 use isx_protocol::request::Request;
+use isx_state::time::Span;
 
 impl World {
     pub(super) fn reconfigure(&mut self, kind: Fault, machine: usize, length: Span) {
@@ -28,6 +28,7 @@ impl World {
             at: None,
             undoes: None,
             id: RequestId(self.fault_rng.u128(1..)),
+            dry_run: false,
         };
         self.send_as_checker(leader, &request);
     }
@@ -90,6 +91,7 @@ impl World {
                 node,
                 change,
                 id: RequestId(0),
+                dry_run: false,
             },
         );
     }

@@ -5,11 +5,11 @@ use super::quorum::has_majority_without;
 use crate::check::{Property, Violation, replicas, scan_error};
 use crate::client::Mode;
 use crate::fault::Fault;
-use isx_core::time::Span;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::time::Span;
 
 impl World {
     /// Returns false if no machine was lost yet, so that the run ends as usual.

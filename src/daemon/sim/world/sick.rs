@@ -6,9 +6,9 @@ use crate::check::{Judged, Property, SickReport, Violation, judge_findings};
 use crate::client::{Mode, Served};
 use crate::fault::Sickness;
 use crate::network::Weather;
-use isx_core::limits::DISK_RESERVE_BYTES;
-use isx_core::time::{Span, Time};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
+use isx_state::limits::DISK_RESERVE_BYTES;
+use isx_state::time::{Span, Time};
 
 /// What is half broken in this run.
 #[derive(Debug, Default)]

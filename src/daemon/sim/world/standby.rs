@@ -1,7 +1,6 @@
 //! Feeds the rounds of a run to a standby, whose nodes crash and whose shards split while the tool is killed, and promotes it.
 //!
 //! S4 WHOLE: the promoted standby has the records of the cut at which it stopped, and a late part of an earlier cut changes nothing.
-use isx_core::time::Span;
 use isx_protocol::backup::{RestorePhase, ShardStep};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
@@ -15,6 +14,7 @@ use isx_state::backup::manifest::Manifest;
 use isx_state::backup::record::{Data, Record};
 use isx_state::backup::restore::Restore;
 use isx_state::backup::{Cluster, json, survey};
+use isx_state::time::Span;
 
 use super::World;
 use super::backups::{Tool, broken};
@@ -160,6 +160,7 @@ impl World {
             at: None,
             undoes: None,
             id: RequestId(self.fault_rng.u128(..)),
+            dry_run: false,
         };
         // It is refused if the entity is the shard's first.
         _ = self.run_tool(u32::MAX, async |tool| tool.ask(split).await)?;

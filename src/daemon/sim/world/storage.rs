@@ -7,7 +7,7 @@ use crate::check::{Property, Violation};
 use crate::fault::Fault;
 use crate::machine::StateJob;
 use isx_core::input::Input;
-use isx_core::time::{Span, Time};
+use isx_state::time::{Span, Time};
 use isx_store::Merged;
 
 impl World {

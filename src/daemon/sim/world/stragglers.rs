@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use super::{Event, World};
-use isx_core::state::LogSeq;
-use isx_core::time::Span;
 use isx_protocol::client_record::ClientRecords;
 use isx_protocol::message::{Message, Principal};
 use isx_protocol::request::{Change, Request, Response, Write};
+use isx_state::stored::LogSeq;
+use isx_state::time::Span;
 
 /// Copies that arrive after months have passed. Unit: writes.
 const AFTER_A_LEAP: usize = 40;
@@ -32,7 +32,12 @@ struct Attempt {
 
 /// Writes whose history S1 LIN judges.
 fn judged(request: &Request) -> Option<&Write> {
-    let Request::Write(write) = request else { return None };
+    let Request::Write {
+        write, dry_run: false, ..
+    } = request
+    else {
+        return None;
+    };
     let is_plain = matches!(write.change, Change::Put(_) | Change::Patch(_) | Change::Delete);
     (is_plain && !write.key.contains('~')).then_some(write)
 }
@@ -128,7 +133,7 @@ impl World {
             tag: self.hedge_rng.u64(1 << 40..1 << 47),
             timeout_ms: 1_000,
             principal: attempt.principal,
-            request: Box::new(Request::Write(attempt.write)),
+            request: Box::new(Request::write(attempt.write, None)),
         };
         self.schedule.after(delay, Event::Late(Box::new(asked)));
     }

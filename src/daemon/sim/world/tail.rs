@@ -7,9 +7,9 @@ use super::trouble::Relief;
 use super::{Event, World};
 use crate::check::{Property, Violation};
 use crate::fault::Fault;
-use isx_core::state::LogSeq;
-use isx_core::time::Span;
 use isx_state::local::{AcceptedLoss, LocalRow};
+use isx_state::stored::LogSeq;
+use isx_state::time::Span;
 
 #[derive(Debug, Default)]
 pub(super) struct Tails {

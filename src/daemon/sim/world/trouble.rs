@@ -6,9 +6,9 @@ use crate::fault::Fault;
 use crate::machine::DiskManner;
 use crate::network::Place;
 use isx_core::input::Input;
-use isx_core::limits::DISK_RESERVE_BYTES;
-use isx_core::time::{Span, Time};
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_state::limits::DISK_RESERVE_BYTES;
+use isx_state::time::{Span, Time};
 
 /// How a fault ends.
 #[derive(Debug, Clone)]

@@ -1,8 +1,8 @@
-//! A rolling upgrade among the other faults: nodes start as binaries of a released level, are upgraded and sometimes rolled back, and an
-//! operator finalizes while a split, a merge or a snapshot is running.
+//! An upgrade among the other faults. Nodes start as binaries of a released level. Those of the previous release are upgraded one by one and
+//! sometimes rolled back; older ones are all stopped and upgraded at once. An operator finalizes while a split, a merge or a snapshot runs.
 //!
-//! S23 LEVEL: a node sends and stores nothing of a higher level before the order to finalize, and no log gets such an entry before every
-//! store is durably fenced.
+//! S23 LEVEL: a node sends nothing of the newest level before the order to finalize, and no log or checkpoint gets it before every store is
+//! durably fenced.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::AccessHistory;
@@ -10,20 +10,18 @@ use super::ending::BACK;
 use super::looking::LOOKER;
 use super::{Event, World};
 use crate::check::{Property, Violation};
-use isx_core::command::{Command, Payload};
-use isx_core::directory::DirectoryCommand;
 use isx_core::effect::Effect;
 use isx_core::event::Event as CoreEvent;
 use isx_core::input::Input;
 use isx_core::node::Node;
-use isx_core::time::Span;
-use isx_protocol::extension::ShardExtension;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{HandlerName, InboxWrite, Pull};
-use isx_protocol::level::{BASE, HANDLERS, NEWEST};
+use isx_protocol::level::{NEWEST, SERVED};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::operator::Order;
-use isx_protocol::request::{Change, Condition, Request, Write};
+use isx_protocol::request::Request;
+use isx_state::command::{Command, Payload};
+use isx_state::directory::DirectoryCommand;
+use isx_state::time::Span;
 
 /// The state of an upgrade.
 #[derive(Default)]
@@ -50,57 +48,12 @@ fn broken(text: String) -> Result<(), Violation> {
     Err(Violation::new(Property::Level, text))
 }
 
-/// The level that every node must support before a log may get this command.
-fn level_of_command(command: &Command) -> u32 {
-    match command {
-        Command::Level(level) | Command::Directory(DirectoryCommand::Level { level, .. }) => (*level).max(2),
-        Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _)
-            if Request::Write(write.clone()).recent_feature().is_some() =>
-        {
-            3
-        }
-        Command::Journal(_) | Command::ApplyCut(_) | Command::UserWrite(_) | Command::History(_) => 3,
-        Command::ChosenIdWrite(..)
-        | Command::Reclaim { .. }
-        | Command::Close { .. }
-        | Command::Tick(_)
-        | Command::Write(Write {
-            change: Change::Inbox(_),
-            ..
-        })
-        | Command::Directory(DirectoryCommand::Rebuilt { .. }) => 2,
-        _ => BASE,
-    }
-}
-
-/// The level that every node must support before one may send this message.
-fn level_of_message(message: &Message) -> u32 {
-    match message {
-        Message::MapWithAccess(_)
-        | Message::Heartbeat(_)
-        | Message::Support(_)
-        | Message::Pledge(..)
-        | Message::WorkWanted(_)
-        | Message::WorkOffered(_) => 2,
-        Message::GiveUp(_)
-        | Message::Leases(_)
-        | Message::Quotas(_)
-        | Message::Usage(_)
-        | Message::Lanes(_)
-        | Message::MapUpdate(_)
-        | Message::Lookup(_)
-        | Message::StampedDeliver(..)
-        | Message::StampedDelivered(..)
-        | Message::WorkersAt(_) => 3,
-        _ => BASE,
-    }
-}
-
-fn level_of_extension(extension: &ShardExtension) -> u32 {
-    match *extension == ShardExtension::default() {
-        true => BASE,
-        false => extension.level.max(2),
-    }
+/// Whether a log may get this command only once every node supports the newest level.
+fn needs_newest(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Level(NEWEST) | Command::Directory(DirectoryCommand::Level { level: NEWEST, .. })
+    )
 }
 
 impl Upgrade {
@@ -154,21 +107,28 @@ impl World {
             return;
         };
         let old = (0..self.machines.len()).find(|machine| !upgrade.installed.contains(machine));
-        let machine = match old {
+        let machines = match old {
             None if self.is_healed || upgrade.orders > 0 => return self.order_finalize(),
             None => return,
+            // The first steps leave the old release time to store something.
+            Some(_) if upgrade.old_level < SERVED && !self.is_healed && self.fault_rng.u32(..3) > 0 => return,
+            Some(_) if upgrade.old_level < SERVED => {
+                upgrade.installed.extend(0..self.machines.len());
+                0..self.machines.len()
+            }
             Some(old) if old > 0 && !self.is_healed && self.fault_rng.u32(..5) == 0 => {
                 upgrade.installed.remove(&(old - 1));
-                old - 1
+                old - 1..old
             }
             Some(old) => {
                 upgrade.installed.insert(old);
-                old
+                old..old + 1
             }
         };
-        if upgrade.old_level < HANDLERS {
-            self.try_handlers((machine + 1) % self.machines.len());
-        }
+        machines.for_each(|machine| self.restart_for_upgrade(machine));
+    }
+
+    fn restart_for_upgrade(&mut self, machine: usize) {
         self.crash(machine, false);
         let down = Span::millis(self.fault_rng.u64(10..400));
         self.troubled_until
@@ -176,30 +136,6 @@ impl World {
             .and_modify(|until| *until = (*until).max(self.schedule.now() + BACK))
             .or_insert(self.schedule.now() + BACK);
         self.schedule.after(down, Event::Start { machine });
-    }
-
-    /// Sends a pull and a call, which need the new level.
-    fn try_handlers(&mut self, machine: usize) {
-        let pull = Request::Pull(Box::new(Pull {
-            handlers: vec![HandlerName::new("campaign", "start")],
-            max_tasks: 1,
-            max_messages: 1,
-            lease_ms: 100,
-            wait_ms: 100,
-        }));
-        let call = Request::Write(Write {
-            service: "campaign".to_owned(),
-            key: "m~early".to_owned(),
-            id: RequestId(1),
-            condition: Condition::Always,
-            change: Change::from(InboxWrite::Call {
-                handler: "start".to_owned(),
-                data: "{}".into(),
-                wait_ms: 0,
-            }),
-        });
-        self.ask_as_admin(machine, pull);
-        self.ask_as_admin(machine, call);
     }
 
     fn order_finalize(&mut self) {
@@ -215,7 +151,15 @@ impl World {
 
     pub(super) fn send_order(&mut self, machine: usize, number: u64, order: Order) {
         let id = RequestId(number.into());
-        self.send_as_admin(machine, number, Request::Order { order, id });
+        self.send_as_admin(
+            machine,
+            number,
+            Request::Order {
+                order,
+                id,
+                dry_run: false,
+            },
+        );
     }
 
     pub(super) fn send_as_admin(&mut self, machine: usize, number: u64, request: Request) {
@@ -249,27 +193,26 @@ impl World {
             self.schedule.after(pause, Event::Forsake);
         }
         let is_fenced = upgrade.fenced.len() == self.machines.len();
-        let (old_level, mut is_moment) = (upgrade.old_level, false);
+        let mut is_moment = false;
         for effect in effects {
             let is_early = match effect {
                 Effect::Send {
                     message: Message::Level(progress),
                     ..
-                } => upgrade.orders == 0 && progress.target.max(2) > old_level,
-                Effect::Send { message, .. } => !is_fenced && level_of_message(message) > old_level,
+                } => upgrade.orders == 0 && progress.target == NEWEST,
                 Effect::Persist { batch, .. } if !is_fenced => {
                     let entries = batch.shards.iter().flat_map(|write| &write.entries);
                     let mut payloads = entries.filter_map(|entry| Payload::decode(&entry.data).ok());
-                    payloads.any(|payload| payload.commands.iter().map(level_of_command).max() > Some(old_level))
+                    payloads.any(|payload| payload.commands.iter().any(needs_newest))
                 }
-                Effect::Checkpoint { replicas } if !is_fenced => replicas
-                    .iter()
-                    .any(|meta| level_of_extension(&meta.clients.extension) > old_level),
+                Effect::Checkpoint { replicas } if !is_fenced => {
+                    replicas.iter().any(|meta| meta.clients.extension.level == NEWEST)
+                }
                 _ => false,
             };
             if is_early {
                 return broken(format!(
-                    "machine {machine} leaves level {old_level} too early: {effect:?}"
+                    "machine {machine} reaches level {NEWEST} too early: {effect:?}"
                 ));
             }
             let what = match effect {

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use super::World;
 use crate::check::{Asked, Outcome, Property, Record, Violation};
 use crate::client::{Client, HOT_KEYS, PARENTS};
-use isx_core::entity::machine::decode_head;
-use isx_core::knobs;
-use isx_core::state::State;
 use isx_protocol::activity::ActivityFilter;
 use isx_protocol::change::{How, Version};
 use isx_protocol::key::{Position, RowKind, split_row_key};
-use isx_protocol::request::{Change, Request, Response};
+use isx_protocol::request::{Change, ListContent, Request, Response};
+use isx_state::entity::write::machine::decode_head;
+use isx_state::knobs;
+use isx_state::rows::State;
 
 /// Version and document by key.
 pub(super) type Listing = Vec<(String, u64, Bytes)>;
@@ -86,7 +86,7 @@ impl World {
                 from: start.clone(),
                 to: Position::end_of(service),
                 limit: 7,
-                documents: true,
+                content: ListContent::Documents,
             };
             let Response::Listed { items, next } = self.look(&request)? else {
                 return Err(self.unfit(&request));
@@ -222,13 +222,19 @@ impl World {
         }
         for (requester, ended) in self.judges.ledger.by_requester().into_iter().take(SAMPLES) {
             let (service, key) = names(&requester);
-            let request = Request::Operations { service, key };
-            let Response::Operations(all) = self.look(&request)? else {
+            let request = Request::Reservations {
+                service,
+                key,
+                numbers: Vec::new(),
+            };
+            let Response::Reservations(all) = self.look(&request)? else {
                 return Err(self.unfit(&request));
             };
             shows(
                 &request,
-                all.iter()
+                all.items
+                    .iter()
+                    .map(|known| &known.operation)
                     .map(|shown| (shown.operation, (shown.amount, Some(shown.stage))))
                     .collect(),
                 ended,

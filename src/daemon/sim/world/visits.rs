@@ -3,10 +3,10 @@ use super::World;
 use super::ending::BACK;
 use crate::check::{Property, Violation, remains};
 use crate::client::{Mode, VISITED};
-use isx_core::time::Span;
 use isx_protocol::id::RequestId;
 use isx_protocol::op::NodeChange;
 use isx_protocol::request::Request;
+use isx_state::time::Span;
 
 impl World {
     /// Ends the service that comes and goes for good, looks for what is left of it, and has it once more.
@@ -29,6 +29,7 @@ impl World {
                 node,
                 change: NodeChange::Undrain,
                 id: RequestId(node.0.into()),
+                dry_run: false,
             })?;
         }
         // A freeze blocks the drop until the directory's clock has passed its end, and clocks can be minutes apart.
@@ -45,6 +46,7 @@ impl World {
                 shard,
                 for_ms: 0,
                 id: RequestId(shard.0.into()),
+                dry_run: false,
             })?;
         }
         self.tell(operator, Mode::DropOut);

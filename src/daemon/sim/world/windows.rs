@@ -2,7 +2,7 @@
 use super::{Event, World};
 use crate::window::{Phase, Step, counts};
 use isx_core::effect::{Effect, Effects};
-use isx_core::time::Span;
+use isx_state::time::Span;
 
 impl World {
     /// A round has these effects. Whether the process dies before any of them is seen; where it dies among them, the rest is taken away.

@@ -12,7 +12,7 @@ use isx_protocol::inbox::InboxResponse;
 use isx_protocol::key::Position;
 use isx_protocol::operator::Order;
 use isx_protocol::quota::QuotaChange;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::{ListContent, Request, Response};
 use isx_protocol::schema::bundle::{Bundle, SchemaRecord};
 
 use super::cut::find_shards;
@@ -59,7 +59,7 @@ async fn check_empty(cluster: &impl Cluster, catalog: &Catalog) -> Result<(), Wi
                 from,
                 to: Position::end_of(name),
                 limit: 1,
-                documents: false,
+                content: ListContent::Keys,
             };
             let Response::Listed { items, next } = cluster.ask(list).await? else {
                 return Err(unexpected());
@@ -129,6 +129,7 @@ async fn freeze(cluster: &impl Cluster, shards: &[ShardState], for_ms: u64) -> R
         shard: shard.id,
         for_ms,
         id: RequestId(0),
+        dry_run: false,
     });
     for (shard, result) in shards.iter().zip(cluster.ask_all(requests.collect(), None).await) {
         if !matches!(result?, Response::Shard(frozen) if frozen.range == shard.range) {
@@ -398,9 +399,19 @@ pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) 
         Request::SetSettings {
             settings: source.settings.clone(),
             id,
+            dry_run: false,
         },
     )];
-    let mut order = |what: String, order| requests.push((what, Request::Order { order, id }));
+    let mut order = |what: String, order| {
+        requests.push((
+            what,
+            Request::Order {
+                order,
+                id,
+                dry_run: false,
+            },
+        ))
+    };
     order("the router's configuration".to_owned(), Order::SetRouter(source.router));
     for rule in source.rules.iter().filter(|rule| !target.rules.contains(rule)) {
         order(

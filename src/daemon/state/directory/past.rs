@@ -208,7 +208,11 @@ impl Past {
                 };
                 let (order, id) = (order.clone(), RequestId(0));
                 vec![ShardEvent {
-                    text: about(&Request::Order { order, id }),
+                    text: about(&Request::Order {
+                        order,
+                        id,
+                        dry_run: false,
+                    }),
                     by: by.clone(),
                     ..event(*shard, ShardEventKind::Mark, wall_ms)
                 }]

@@ -244,10 +244,6 @@ impl Commit {
         self.with(Part::RestoreTimer { timer, has_fired })
     }
 
-    pub(crate) fn restores_timers(&self) -> bool {
-        self.restored_timers().next().is_some()
-    }
-
     /// The timers that it sets.
     pub fn timers(&self) -> impl Iterator<Item = &Timer> {
         self.parts.iter().filter_map(|part| match part {

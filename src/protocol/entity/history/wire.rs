@@ -105,7 +105,7 @@ impl Request {
     /// Whether it waits for changes.
     #[doc(hidden)]
     pub fn is_watch(&self) -> bool {
-        matches!(self, Request::Changes { .. } | Request::Versions { .. })
+        matches!(self, Request::Changes { .. })
     }
 }
 

@@ -15,8 +15,8 @@ use isx::client::{Client, ConnectOptions};
 use isx::protocol::codec;
 use isx::protocol::hello::HelloReply;
 use isx::protocol::request::{Request, RequestFrame, ResponseFrame};
-use isx::security::ca::Pin;
-use isx::security::tls::{CLUSTER_NAME, client_config, joining_config};
+use isx_security::ca::Pin;
+use isx_security::tls::{CLUSTER_NAME, client_config, joining_config};
 use tokio::time::{sleep, timeout};
 
 use crate::support::wire::{Frames, hello};

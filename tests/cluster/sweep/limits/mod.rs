@@ -129,12 +129,19 @@ fn a_cluster_of_16_384_initial_shards_grows_and_loses_nothing() {
 fn the_last_of_10_000_revoked_keys_is_enforced() {
     let home = cluster(1);
     test(async {
-        let context = isx::ctl::dev::context(&home.path("dev")).expect("a cluster");
+        let context = isx_ctl::dev::context(&home.path("dev")).expect("a cluster");
         let client = Client::connect(context.into()).await.expect("a node answers");
         for n in 1..10_000 {
             let key = format!("{n:012}");
             let (order, id) = (Order::Access(AccessChange::Revoke { key }), RequestId::random());
-            client.request(Request::Order { order, id }).await.expect("revoked");
+            client
+                .request(Request::Order {
+                    order,
+                    id,
+                    dry_run: false,
+                })
+                .await
+                .expect("revoked");
         }
     });
     run(&home, "last_revocation");

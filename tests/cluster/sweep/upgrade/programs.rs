@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use isx::client::context::Contexts;
 use isx::client::{Client, ConnectOptions};
 use isx::protocol::id::RequestId;
-use isx::protocol::level::{NEWEST, NodeLevels};
+use isx::protocol::level::NEWEST;
 use isx::protocol::operator::Order;
 use isx::protocol::request::Request;
 
@@ -73,12 +73,16 @@ async fn finalize(home: &Sandbox) {
     let client = Client::connect(ConnectOptions::from(context)).await.expect("a client");
     let (order, id) = (Order::Finalize { level: NEWEST }, RequestId::random());
     client
-        .request(Request::Order { order, id })
+        .request(Request::Order {
+            order,
+            id,
+            dry_run: false,
+        })
         .await
         .expect("fencing begins");
     until("every shard has the newest level", async || {
         let mut statuses = client.statuses().await.into_iter();
-        statuses.all(|(_, status)| status.is_ok_and(|status| NodeLevels::of(&status).shards == NEWEST))
+        statuses.all(|(_, status)| status.is_ok_and(|status| status.levels.shards == NEWEST))
     })
     .await;
 }

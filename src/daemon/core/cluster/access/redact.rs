@@ -5,7 +5,6 @@ use isx_protocol::access_list::UserScope;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::inbox::InboxResponse;
 use isx_protocol::key::Position;
-use isx_protocol::level::NodeLevels;
 use isx_protocol::operator::Told;
 use isx_protocol::request::{NodeStatus, Response};
 use isx_protocol::schema::{index, rebuild};
@@ -45,6 +44,9 @@ fn is_visible(scope: &UserScope, shard: &ShardDescriptor) -> bool {
 fn redact_status(scope: &UserScope, status: &mut NodeStatus) {
     let replicas = &mut status.replicas;
     replicas.retain(|replica| is_visible(scope, &replica.shard));
+    replicas
+        .iter_mut()
+        .for_each(|replica| (replica.deleted, replica.lane) = ((0, 0), 0));
     for replica in replicas
         .iter_mut()
         .filter(|replica| !scope.covers(replica.shard.range.service(), ""))
@@ -62,12 +64,11 @@ fn redact_status(scope: &UserScope, status: &mut NodeStatus) {
         // It can name the keys of other users.
         wait.detail.clear();
     }
-    let gateway = status.gateway().map(str::to_owned);
     status.findings.clear();
-    status.counters.retain(|(name, _)| NodeLevels::is_level(name));
-    if let Some(url) = gateway {
-        status.set_gateway(&url);
-    }
+    status.counters.clear();
+    status.observations.clear();
+    status.lanes.clear();
+    (status.backups, status.timeline) = (Default::default(), None);
 }
 
 /// The bounds of a shard are keys, or values in an index.

@@ -21,10 +21,7 @@ pub(super) fn check<'r>(
     map: &ShardMap,
 ) -> Result<Option<&'r Write>, String> {
     match request {
-        Request::Write(write)
-        | Request::TracedWrite(write, _)
-        | Request::ChosenIdWrite(write, _)
-        | Request::TryWrite(write) => {
+        Request::Write { write, .. } => {
             return check_write(scope, write).map(|()| Some(write));
         }
         Request::Get { .. }
@@ -34,7 +31,6 @@ pub(super) fn check<'r>(
         | Request::ShowPair { .. }
         | Request::Activities { .. }
         | Request::ShowRequest { .. }
-        | Request::Operations { .. }
         | Request::Reservations { .. }
         | Request::Inbox { .. }
         | Request::MessageOutcome { .. }
@@ -42,13 +38,10 @@ pub(super) fn check<'r>(
         {
             entity(scope, &position)?
         }
-        Request::Pull(pull) | Request::PullAssignments { pull, .. } => {
-            pull.handlers.iter().try_for_each(|name| whole(scope, &name.service))?
+        Request::Pull { pull, .. } => pull.handlers.iter().try_for_each(|name| whole(scope, &name.service))?,
+        Request::ListInboxes { from, to, .. } | Request::List { from, to, .. } | Request::Ledger { from, to, .. } => {
+            range(scope, from, to, map)?
         }
-        Request::ListInboxes { from, to, .. }
-        | Request::List { from, to, .. }
-        | Request::Scan { from, to, .. }
-        | Request::Ledger { from, to, .. } => range(scope, from, to, map)?,
         Request::ListActivities { from, to, after, .. } => {
             range(scope, from, to, map)?;
             // The scan starts there, whatever `from` is.
@@ -62,7 +55,7 @@ pub(super) fn check<'r>(
             }
         }
         Request::SearchHistory(search) => range(scope, &search.from, &search.to, map)?,
-        Request::Changes { ranges, .. } | Request::Versions { ranges, .. } => ranges
+        Request::Changes { ranges, .. } => ranges
             .iter()
             .try_for_each(|since| range(scope, &since.range.start, &since.range.end, map))?,
         Request::ShowSchemas { service: Some(service) }

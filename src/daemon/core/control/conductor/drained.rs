@@ -36,7 +36,14 @@ impl Conductor {
         transfers.extend(self.pinned_elsewhere(see, &drained, within));
         for (shard, to) in transfers {
             self.handed_over.insert(shard, (now, to));
-            out.request(Waiter::Own, Request::TransferLeader { shard, to });
+            out.request(
+                Waiter::Own,
+                Request::TransferLeader {
+                    shard,
+                    to,
+                    dry_run: false,
+                },
+            );
         }
     }
 

@@ -10,7 +10,7 @@ use crate::waiting::step_id;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, OpId, ShardId};
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::{ListContent, Request, Response};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 use isx_state::directory::dropping::{closed_for, epoch_of, is_closed_for};
 use isx_state::directory::{Directory, DirectoryCommand};
@@ -220,7 +220,7 @@ impl Conductor {
                     from,
                     to: range.end,
                     limit: 1,
-                    documents: false,
+                    content: ListContent::Keys,
                 };
                 self.ask(now, shard, AskedKind::Look, request, out);
             }

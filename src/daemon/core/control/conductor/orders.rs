@@ -10,7 +10,6 @@ use isx_placement::rules::{self, Rule, RuleReport};
 use isx_protocol::access_list::AccessChange;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
-use isx_protocol::level;
 use isx_protocol::message::Role;
 use isx_protocol::operator::{MarkChange, Order, PlacementRule, Policy, Question, RuleView, Told};
 use isx_protocol::quota::QuotaStatus;
@@ -105,34 +104,9 @@ impl Conductor {
                     format!("{name} is you, an admin: with this role your next certificate would not be an admin's");
                 Err(WireError::new(Code::Exists, format!("{text}; nothing was changed")))
             }
-            Order::CreateUserToken { .. } if see.directory.level() < level::USER_TOKENS => Err(level::refusal(
-                Code::BadRequest,
-                "a token for a user",
-                level::USER_TOKENS,
-            )),
-            Order::SetRetention { .. } if see.directory.level() < level::RECLAIMING => {
-                Err(level::refusal(Code::ProtocolVersion, "reclaiming", level::RECLAIMING))
-            }
             Order::SetRetention { after_ms, .. } => after_ms
                 .map_or(Ok(()), |ms| RETENTION.check(ms))
                 .or_else(|why| bad(format!("reclaim-after: {why}"))),
-            Order::SetQuota(change) if see.directory.level() < level::QUOTAS => {
-                let what = match change {
-                    isx_protocol::quota::QuotaChange::History { .. } => "history",
-                    _ => "a quota",
-                };
-                Err(level::refusal(Code::ProtocolVersion, what, level::QUOTAS))
-            }
-            Order::Access(_) if see.directory.level() < level::ACCESS_LISTS => Err(level::refusal(
-                Code::ProtocolVersion,
-                "a scope or a revocation",
-                level::ACCESS_LISTS,
-            )),
-            Order::CreateReplacementToken { .. } if see.directory.level() < level::HOSTS => Err(level::refusal(
-                Code::ProtocolVersion,
-                "a token that replaces a node",
-                level::HOSTS,
-            )),
             Order::CreateReplacementToken { old, .. } if see.is_up(*old) => {
                 let text = format!("{old} is running: stop it first, or add a node and use `isxctl node replace`");
                 Err(WireError::new(Code::UnsafeOp, text))

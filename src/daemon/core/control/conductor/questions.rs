@@ -42,6 +42,7 @@ impl Conductor {
         by: &str,
         request: Request,
     ) -> Result<Option<Verdict>, WireError> {
+        let is_dry_run = request.is_dry_run();
         let verdict = match request {
             Request::DropService {
                 name, number, dry_run, ..
@@ -56,15 +57,10 @@ impl Conductor {
                 return Ok(answer.map(Verdict::Answer));
             }
             Request::CreateService {
-                name,
-                replicas,
-                cuts,
-                dry_run,
-                ..
-            } => match NewService::draft(see.map, name, replicas, cuts)? {
-                new if dry_run => Verdict::Try(DirectoryCommand::CreateService(new)),
-                new => Verdict::Propose(DirectoryCommand::CreateService(new)),
-            },
+                name, replicas, cuts, ..
+            } => Verdict::Propose(DirectoryCommand::CreateService(NewService::draft(
+                see.map, name, replicas, cuts,
+            )?)),
             Request::BackupDirectory(step) => match *step {
                 DirectoryStep::Catalog => Verdict::Answer(see.directory.answer_catalog(see.clock.wall_ms)),
                 DirectoryStep::Recovery(RecoveryStep::Show) => Verdict::Answer(see.directory.answer_recovery()),
@@ -84,25 +80,18 @@ impl Conductor {
                 schemas,
                 allow_breaking,
                 because,
-                dry_run,
                 ..
             } => {
                 let laid_down = (by, because.as_str(), see.clock.wall_ms);
-                match see
+                let command = see
                     .directory
-                    .draft_schemas(schemas, allow_breaking, laid_down, see.map)?
-                {
-                    command if dry_run => Verdict::Try(DirectoryCommand::Catalog(command)),
-                    command => Verdict::Propose(DirectoryCommand::Catalog(command)),
-                }
+                    .draft_schemas(schemas, allow_breaking, laid_down, see.map)?;
+                Verdict::Propose(DirectoryCommand::Catalog(command))
             }
-            Request::TryChange(trial) => match self.judge(see, by, trial.request())? {
-                Verdict::Propose(command) => Verdict::Try(command),
-                answer => answer,
-            },
             Request::StartOp {
                 goal: Goal::Rebalance,
                 id,
+                dry_run: false,
                 ..
             } => {
                 let verdict = self.judge(see, by, request)?;
@@ -111,7 +100,10 @@ impl Conductor {
             }
             request => self.judge(see, by, request)?,
         };
-        Ok(Some(verdict))
+        Ok(Some(match verdict {
+            Verdict::Propose(command) if is_dry_run => Verdict::Try(command),
+            verdict => verdict,
+        }))
     }
 
     /// Whether it is known which copies could take part in a majority. A new leader of the directory has to hear that first.
@@ -180,6 +172,7 @@ impl Conductor {
                 at,
                 undoes,
                 id,
+                ..
             } => {
                 let mut op = self.new_op(see, goal, by, &because, id);
                 op.pace = pace.unwrap_or(op.pace);

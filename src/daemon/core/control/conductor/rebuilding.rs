@@ -204,17 +204,20 @@ impl Run {
         };
         let stale = Vec::from_iter((task.kind != TaskKind::Resend).then(|| task.other.clone()));
         let (service, key) = task.entity.parts();
-        Request::Write(Write {
-            service: service.to_owned(),
-            key: key.unwrap_or_default().to_owned(),
-            id,
-            condition: Condition::Always,
-            change: Change::Reindex {
-                field,
-                indexed: true,
-                stale,
+        Request::write(
+            Write {
+                service: service.to_owned(),
+                key: key.unwrap_or_default().to_owned(),
+                id,
+                condition: Condition::Always,
+                change: Change::Reindex {
+                    field,
+                    indexed: true,
+                    stale,
+                },
             },
-        })
+            None,
+        )
     }
 }
 

@@ -5,7 +5,7 @@ use isx_placement::view::ClusterView;
 use isx_protocol::id::{OpId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::op::OpState;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::{ListContent, Request, Response};
 use isx_protocol::shard_map::ShardMap;
 use isx_state::time::Time;
 
@@ -47,7 +47,7 @@ impl Conductor {
                     from: splitting.from.clone(),
                     to: range.end,
                     limit: SPLIT_PAGE,
-                    documents: false,
+                    content: ListContent::Keys,
                 },
                 (Some(_), None) => Request::AllocateIds { count: 1, id },
                 (Some(at), Some(child)) => Request::SplitShard {

@@ -16,7 +16,7 @@ use isx_protocol::change::{CHANGES_BYTES_MAX, Change, Changed, Since};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::generation;
 use isx_protocol::key::{self, KeyRange, Position, RowKind};
-use isx_protocol::request::{Request, Response, RouteHint};
+use isx_protocol::request::{ChangeContent, Request, Response, RouteHint};
 use isx_protocol::shard_map::ShardMap;
 use isx_state::budget::Budgeted;
 use isx_state::entity::document::past;
@@ -35,11 +35,14 @@ pub(super) fn news(
     state: &dyn State,
     known: &mut Documents,
 ) -> Result<Option<Answer>, StateError> {
-    let (Request::Changes { ranges, limit, .. } | Request::Versions { ranges, limit, .. }) = request else {
+    let Request::Changes {
+        ranges, limit, content, ..
+    } = request
+    else {
         return Ok(None);
     };
-    let documents = matches!(request, Request::Changes { documents: true, .. });
-    let wants_versions = matches!(request, Request::Versions { .. });
+    let documents = *content == ChangeContent::Documents;
+    let wants_versions = *content == ChangeContent::Versions;
     if replica.is_quarantined() {
         return Ok(Some((Response::Error(replica::not_leader()), None)));
     }
@@ -88,7 +91,6 @@ pub(super) fn news(
                 "`{}` has reclaimed entities that were deleted after this position, or was recovered since: watch it again from its start",
                 shard.service()
             );
-            // Released clients know this code as the end of a history.
             return Ok(Some((Response::Error(WireError::new(Code::NoService, text)), None)));
         }
         let response = match wants_versions {

@@ -1,4 +1,4 @@
-//! Answers `Request::Versions`: every retained version after a reader's place, with its predecessor.
+//! Answers a watch of versions: every retained version after a reader's place, with its predecessor.
 //!
 //! A reader within the shard's list of recent changes gets that list, with documents from point reads. A reader behind it gets each
 //! entity that has changed, with all its versions. Wherever a version is missing, the next one says so.

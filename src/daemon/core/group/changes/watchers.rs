@@ -74,14 +74,14 @@ struct Watcher {
 impl Watcher {
     fn ranges(&self) -> &[Since] {
         match &self.read.request {
-            Request::Changes { ranges, .. } | Request::Versions { ranges, .. } => ranges,
+            Request::Changes { ranges, .. } => ranges,
             _ => &[],
         }
     }
 
     /// Nothing up to this place is for it, and need not be looked at again.
     fn pass(&mut self, place: u64) {
-        if let Request::Changes { ranges, .. } | Request::Versions { ranges, .. } = &mut self.read.request {
+        if let Request::Changes { ranges, .. } = &mut self.read.request {
             ranges
                 .iter_mut()
                 .for_each(|since| since.after = since.after.max(Some(place)));
@@ -186,7 +186,7 @@ impl Watchers {
         requests: &mut Requests,
         turn: &mut Turn,
     ) -> Result<(), StateError> {
-        let (Request::Changes { wait_ms, .. } | Request::Versions { wait_ms, .. }) = read.request else {
+        let Request::Changes { wait_ms, .. } = read.request else {
             return Ok(());
         };
         match news(replica, &read.request, map, state, &mut Documents::new()) {

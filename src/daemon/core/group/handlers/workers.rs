@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::small_map::SmallMap;
 use isx_protocol::id::NodeId;
-use isx_protocol::inbox::{Assignment, HandlerName, InboxResponse, Pull};
+use isx_protocol::inbox::{HandlerName, Pull};
 use isx_protocol::message::Principal;
 
 use super::index::Index;
@@ -25,18 +25,9 @@ pub(crate) struct Puller {
     pub(crate) waiting: Waiting,
     pub(crate) principal: Principal,
     pub(crate) pull: Box<Pull>,
-    /// Set if the worker wants assignments: whether it can run a task alone.
-    pub(crate) isolates: Option<bool>,
+    /// Whether the worker can run a task alone.
+    pub(crate) isolates: bool,
     pub(crate) until: Time,
-}
-
-impl Puller {
-    pub(crate) fn answer(&self, assignments: Vec<Assignment>) -> InboxResponse {
-        match self.isolates {
-            Some(_) => InboxResponse::Assignments(assignments),
-            None => InboxResponse::Tasks(assignments.into_iter().map(|assignment| assignment.task).collect()),
-        }
-    }
 }
 
 #[derive(Debug, Default)]

@@ -27,7 +27,6 @@ use crate::waiting::{Waiter, Waiting};
 use crate::waits::Reasons;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::level;
 use isx_protocol::parcel::{Parcel, Receipt};
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ShardMap;
@@ -213,7 +212,7 @@ impl Messages {
         }
         // A readable leader has applied all earlier terms, so this entry is its own.
         let is_own_entry = replica.is_leader() && replica.term() == sender.term && replica.is_readable();
-        let may_track = is_own_entry && sender.unread.is_empty() && replica.level() >= level::SHARD_TICKETS;
+        let may_track = is_own_entry && sender.unread.is_empty() && replica.has_served_level();
         for news in delta.pairs {
             sender.learn(news, may_track, turn.now());
         }

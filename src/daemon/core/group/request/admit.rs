@@ -15,7 +15,7 @@ use isx_protocol::routes;
 use isx_protocol::schema::{Schema, index};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::timer::{CRON_BYTES_MAX, Schedule, TIMERS_MAX};
-use isx_protocol::{level, tentative, text};
+use isx_protocol::{tentative, text};
 use isx_state::cron;
 use isx_state::limits::{ENTRY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 
@@ -55,16 +55,9 @@ pub(crate) fn check(request: &mut Request, map: &ShardMap, config: &NodeConfig) 
 }
 
 /// Checks the cron expressions and time zones of a request. Apply cannot, because nodes may know different zones.
-pub(crate) fn check_schedules(request: &Request, level: u32, now_ms: u64) -> Result<(), WireError> {
+pub(crate) fn check_schedules(request: &Request, now_ms: u64) -> Result<(), WireError> {
     match request {
-        Request::Write(write)
-        | Request::TracedWrite(write, _)
-        | Request::ChosenIdWrite(write, _)
-        | Request::TryWrite(write)
-            if let Change::Commit(commit) = &write.change =>
-        {
-            check_timers(commit, level, now_ms)
-        }
+        Request::Write { write, .. } if let Change::Commit(commit) = &write.change => check_timers(commit, now_ms),
         // Only an admin gets here. The directory reports a text that does not parse.
         Request::SetSchemas { schemas, .. } => {
             let mut scheduled = schemas
@@ -79,9 +72,8 @@ pub(crate) fn check_schedules(request: &Request, level: u32, now_ms: u64) -> Res
 }
 
 /// Respells the schedules of a write. [`check_timers`] refuses those that have no right spelling.
-pub(crate) fn standardize_schedules(write: &mut Write, level: u32) {
+pub(crate) fn standardize_schedules(write: &mut Write) {
     let commits = match &mut write.change {
-        _ if level < level::ONE_GRAMMAR => return,
         Change::Commit(commit) => vec![commit],
         Change::Inbox(change) => {
             let (InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. }) = &mut **change else {
@@ -108,9 +100,9 @@ pub(crate) fn standardize_schedules(write: &mut Write, level: u32) {
     }
 }
 
-pub(crate) fn check_timers(commit: &Commit, level: u32, now_ms: u64) -> Result<(), WireError> {
+pub(crate) fn check_timers(commit: &Commit, now_ms: u64) -> Result<(), WireError> {
     // A restored schedule keeps its spelling, and so its meaning.
-    let new = commit.timers().map(|timer| (timer, level >= level::ONE_GRAMMAR));
+    let new = commit.timers().map(|timer| (timer, true));
     let crons = (commit.restored_timers()).filter(|timer| matches!(timer.schedule, Schedule::Cron { .. }));
     let timers = new.chain(crons.map(|timer| (timer, false)));
     timers.enumerate().try_for_each(|(at, (timer, is_strict))| {
@@ -186,7 +178,6 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
         | Request::MessageOutcome { service, key, .. }
         | Request::ShowRequest { service, key, .. }
         | Request::ShowPair { service, key, .. }
-        | Request::Operations { service, key }
         | Request::Children { service, key, .. }
         | Request::EraseHistory { service, key, .. }
         | Request::History { service, key } => services.check_entity(service, key),
@@ -203,7 +194,7 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             *limit = (*limit).clamp(1, ACTIVITY_ITEMS_MAX);
             services.check_entity(service, key)
         }
-        Request::Pull(pull) | Request::PullAssignments { pull, .. } => check_pull(pull, services),
+        Request::Pull { pull, .. } => check_pull(pull, services),
         Request::Inbox { service, key, query } => {
             match query {
                 InboxQuery::Reply { wait_ms, .. } => *wait_ms = (*wait_ms).min(inbox::WAIT_MS_MAX),
@@ -223,14 +214,9 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             *limit = (*limit).clamp(1, ACTIVITY_ITEMS_MAX);
             services.check_range(from, to)
         }
-        Request::Write(write)
-        | Request::TracedWrite(write, _)
-        | Request::ChosenIdWrite(write, _)
-        | Request::TryWrite(write) => check_write(write, services),
-        Request::Scan { limit: 0, .. } | Request::List { limit: 0, .. } | Request::Ledger { limit: 0, .. } => {
-            Err(empty_range())
-        }
-        Request::List { from, to, limit, .. } | Request::Scan { from, to, limit, .. } => {
+        Request::Write { write, .. } => check_write(write, services),
+        Request::List { limit: 0, .. } | Request::Ledger { limit: 0, .. } => Err(empty_range()),
+        Request::List { from, to, limit, .. } => {
             *limit = (*limit).min(LIST_ITEMS_MAX);
             services.check_range(from, to)
         }
@@ -240,8 +226,7 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
         }
         Request::Changes {
             ranges, limit, wait_ms, ..
-        }
-        | Request::Versions { ranges, limit, wait_ms } => {
+        } => {
             *limit = (*limit).clamp(1, CHANGES_MAX);
             *wait_ms = (*wait_ms).min(CHANGES_WAIT_MS_MAX);
             services.check(check_ranges(ranges)?)

@@ -37,8 +37,6 @@ pub(crate) struct Trail {
     pub(crate) is_due: bool,
     /// Entries ever made by this process.
     numbered: u64,
-    /// Whether the cluster's level allows entries that count deletes.
-    pub(crate) counts_deletes: bool,
     /// Deletes without an answer yet. The bounds on waiting requests limit them.
     deleting: BTreeMap<(SessionId, u64), AuditEntry>,
     deletes: super::deletes::Deletes,
@@ -59,9 +57,9 @@ impl Trail {
             return;
         };
         match request {
-            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _)
-                if self.counts_deletes && write.change.deletes() =>
-            {
+            Request::Write {
+                write, dry_run: false, ..
+            } if write.change.deletes() => {
                 self.deleting.insert(
                     (session, tag),
                     entry_of(turn, principal, DELETES, write.service.clone()),

@@ -98,9 +98,9 @@ impl Requests {
             course,
             may_change: asked.request.may_change(),
             reason: match asked.request {
-                Request::Changes { .. } | Request::Versions { .. } => WaitCode::Watch,
+                Request::Changes { .. } => WaitCode::Watch,
                 Request::VerifyShard { .. } => WaitCode::Verify,
-                Request::Pull(_) | Request::PullAssignments { .. } => WaitCode::Forward,
+                Request::Pull { .. } => WaitCode::Forward,
                 _ if asked.request.wait_ms() > 0 => WaitCode::Watch,
                 _ => WaitCode::Forward,
             },

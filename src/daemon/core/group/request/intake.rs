@@ -8,7 +8,6 @@ use crate::group::shards::freeze;
 use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{self, KeyOrder, RowKind};
-use isx_protocol::level;
 use isx_protocol::request::{Change, Request, Write};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
@@ -43,10 +42,7 @@ pub(crate) fn takes_no(
         return Some(error);
     }
     let (outstanding, kept) = messages.outstanding(shard);
-    let kept = match replica.level() >= level::PARKED_REFUSALS {
-        true => outbox::outstanding_bytes(outstanding, kept),
-        false => kept,
-    };
+    let kept = outbox::outstanding_bytes(outstanding, kept);
     let sends = match &write.change {
         Change::Commit(commit) => commit.receivers().next().is_some(),
         Change::Inbox(write) => write.commits().any(|commit| commit.receivers().next().is_some()),
@@ -59,7 +55,7 @@ pub(crate) fn takes_no(
             .iter()
             .any(|rules| rules.own.schema.indexes().next().is_some());
         let is_exempt = write.change.deletes() || matches!(write.change, Change::Activity { .. });
-        has_indexes && !is_exempt && replica.level() >= level::INDEX_UPDATES
+        has_indexes && !is_exempt
     };
     if (outstanding >= OUTBOX_SHARD_MAX || kept >= OUTBOX_SHARD_BYTES_MAX) && (sends || may_update()) {
         let text = match outstanding >= OUTBOX_SHARD_MAX {
@@ -91,10 +87,7 @@ pub(crate) fn takes_no(
 /// Notes which keys of a shard are asked for, now and then.
 pub(crate) fn note_sample(replica: &mut Replica, request: &Request) {
     if replica.wants_sample()
-        && matches!(
-            request,
-            Request::Get { .. } | Request::Write(_) | Request::TracedWrite(..) | Request::ChosenIdWrite(..)
-        )
+        && matches!(request, Request::Get { .. } | Request::Write { dry_run: false, .. })
         && let Target::Position(position) = request.target()
     {
         replica.note_sample(position);

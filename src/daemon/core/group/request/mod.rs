@@ -104,7 +104,7 @@ impl Requests {
     /// The same for what a request holds while it waits at the leader of its shard.
     pub(crate) fn hold_here(&mut self, asked: &Asked) -> Result<(), WireError> {
         let what = match asked.request {
-            Request::Changes { .. } | Request::Versions { .. } => Held::Watches,
+            Request::Changes { .. } => Held::Watches,
             Request::VerifyShard { .. } => Held::Comparisons,
             _ if asked.request.wait_ms() > 0 => Held::Watches,
             _ => return Ok(()),

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::serve::Reader;
+use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{
     Position, RowKind, check_entity_key, check_key, split_partner_rest, split_row_key, work_start,
@@ -15,7 +16,6 @@ use isx_protocol::schema::rebuild::{
 };
 use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::text::RESUME_BYTES_MAX;
-use isx_protocol::{codec, level};
 use isx_state::entity::messages::index_updates::{self, PairRow};
 use isx_state::entity::messages::message::outbox_row;
 use isx_state::entity::schemas::derived;
@@ -45,12 +45,7 @@ impl Reader<'_> {
     pub(super) fn rebuild(&self, step: &RebuildStep) -> Result<Response, StateError> {
         let shard = self.replica.shard.id;
         let sets_timers = timed_service(&step.name).is_some();
-        let needed = if sets_timers {
-            level::LASTING_TIMERS
-        } else {
-            level::QUERIES
-        };
-        if self.replica.level() < needed || self.replica.schema.revision < step.revision {
+        if !self.replica.has_served_level() || self.replica.schema.revision < step.revision {
             let text = format!("{shard} does not have the newest schema yet");
             return Ok(Response::Error(WireError::new(Code::SchemaBehind, text)));
         }

@@ -1,4 +1,4 @@
-//! Answers `Request::List` and `Request::Scan`: the entities of one shard in order.
+//! Answers `Request::List`: the entities of one shard in order.
 use std::collections::BTreeSet;
 
 use bytes::Bytes;

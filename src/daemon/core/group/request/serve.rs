@@ -4,7 +4,7 @@ use isx_state::budget::Budgeted;
 use isx_state::entity::messages::refusals;
 use isx_state::entity::messages::{pair, traces};
 use isx_state::entity::pools::outcomes;
-use isx_state::entity::pools::{pool, tentative};
+use isx_state::entity::pools::pool;
 use isx_state::entity::schemas::schema;
 use isx_state::entity::write::machine::{self, Delta};
 
@@ -16,7 +16,7 @@ use isx_protocol::change::History;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::{self, Position, RowKind};
-use isx_protocol::request::{CHILDREN_PER_ANSWER, Child, Request, Response, Write};
+use isx_protocol::request::{CHILDREN_PER_ANSWER, Child, ListContent, Request, Response, Write};
 use isx_state::history::read;
 use isx_state::rows::{State, StateError};
 use isx_state::rules::judge_to_read;
@@ -48,16 +48,6 @@ impl Reader<'_> {
         let at = |service: &str, key: &str| order.position(service, key);
         let place = |position: &Position| order.place(position.clone());
         Ok(match request {
-            // The `index verify` of level 1 would report these entries as stale. It ignores those that a get does not find.
-            Request::Get { service, key } if isx_protocol::schema::column::is_instant_entry(service, key) => {
-                Response::Entity(None)
-            }
-            Request::Scan {
-                from,
-                to,
-                limit,
-                backward,
-            } => self.scan(from, to, *limit, *backward)?,
             Request::Rebuild(step) => self.rebuild(step)?,
             Request::SchemaRevision { .. } => {
                 Response::SchemaRevision(self.replica.schema.texts.first().map_or(0, |own| own.revision))
@@ -80,8 +70,11 @@ impl Reader<'_> {
                 from,
                 to,
                 limit,
-                documents,
-            } => self.list(from, to, *limit, *documents)?,
+                content,
+            } => match *content {
+                ListContent::Candidates { backward } => self.scan(from, to, *limit, backward)?,
+                _ => self.list(from, to, *limit, *content == ListContent::Documents)?,
+            },
             Request::Activities {
                 service,
                 key,
@@ -99,9 +92,6 @@ impl Reader<'_> {
                 filter,
                 limit,
             } => self.list_activities(&place(from), &place(to), after.as_ref(), *filter, *limit)?,
-            Request::Operations { service, key } => {
-                Response::Operations(tentative::operations(&at(service, key), self.rows)?)
-            }
             Request::Ledger {
                 from,
                 to,
@@ -135,7 +125,9 @@ impl Reader<'_> {
                 *version,
                 self.rows,
             )?),
-            Request::TryWrite(write) => self.try_write(write)?,
+            Request::Write {
+                write, dry_run: true, ..
+            } => self.try_write(write)?,
             Request::Inbox { service, key, query } => self.inbox(&at(service, key), query)?.into(),
             Request::ListInboxes {
                 from,

@@ -65,6 +65,12 @@ impl Overview<'_> {
             wall_ms: self.clock.wall_ms,
             waits: Vec::new(),
             load: Default::default(),
+            levels: Default::default(),
+            gateway: None,
+            observations: Vec::new(),
+            lanes: Vec::new(),
+            backups: Default::default(),
+            timeline: None,
         }
     }
 
@@ -120,6 +126,7 @@ fn replica_status(replica: &Replica, now: Time) -> ReplicaStatus {
         _ if replica.is_installing() => "installing",
         _ => role_name(replica.role()),
     };
+    let residue = replica.residue();
     ReplicaStatus {
         shard: replica.shard.clone(),
         replica: replica.descriptor(),
@@ -136,5 +143,9 @@ fn replica_status(replica: &Replica, now: Time) -> ReplicaStatus {
         matched: replica.matched(),
         leaderless_ms: replica.leaderless_for(now).map(Span::as_millis),
         is_asleep: replica.is_asleep(),
+        is_estimate: replica.needs_recount()
+            || !replica.has_served_level() && isx_protocol::level::may_have_been_split(&replica.shard),
+        deleted: (residue.deleted.max(0) as u64, residue.deleted_bytes.max(0) as u64),
+        lane: replica.descriptor().node.lane(),
     }
 }

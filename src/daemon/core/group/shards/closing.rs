@@ -32,7 +32,7 @@ pub(crate) fn prepare(
         return Ok(command);
     };
     let id = replica.shard.id;
-    if replica.level() < isx_protocol::level::RECLAIMING || is_small(&replica.shard, state) {
+    if !replica.has_served_level() || is_small(&replica.shard, state) {
         return Ok(command);
     }
     let left = match is_drained.filter(|_| !replica.needs_recount()) {

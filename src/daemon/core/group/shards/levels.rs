@@ -1,12 +1,9 @@
-//! Brings the cluster's feature level into the logs of the shards that this node leads.
+//! Brings the cluster's feature level into the logs of idle shards. Any other command brings it along.
 use super::Shards;
-use crate::waiting::{Waiter, Waiting};
-use isx_protocol::id::{RequestId, ShardId};
-use isx_state::command::Command;
-use isx_state::time::{Span, Time};
+use crate::replica::propose::LEVEL_TIMEOUT;
+use isx_protocol::id::ShardId;
+use isx_state::time::Time;
 
-/// The level is proposed again if its entry has not been applied by then.
-const PROPOSE_AGAIN_AFTER: Span = Span::secs(1);
 /// A proposal wakes its shard, and a node can have thousands that sleep.
 const PROPOSALS_PER_TICK: usize = 32;
 
@@ -25,29 +22,18 @@ impl Shards {
     pub(crate) fn tend_levels(&mut self, level: u32, now: Time) {
         let (mut below, mut left) = (std::mem::take(&mut self.below_level), PROPOSALS_PER_TICK);
         below.retain(|&shard, proposed| {
-            let replica = self.replicas.get(&shard);
-            if !replica.is_some_and(|replica| replica.is_leader() && replica.level() < level) {
+            let replica = self.replicas.get_mut(&shard);
+            let Some(replica) = replica.filter(|replica| replica.is_leader() && replica.level() < level) else {
                 return false;
-            }
-            let is_due = proposed.is_none_or(|at| now.since(at) >= PROPOSE_AGAIN_AFTER);
-            if is_due && left > 0 && !self.is_sealed(shard) {
-                self.propose_level(shard, level, now);
+            };
+            let is_due = proposed.is_none_or(|at| now.since(at) >= LEVEL_TIMEOUT);
+            if is_due && left > 0 && replica.shard.sealed.is_none() {
+                replica.propose_level(level, now);
+                self.touch(shard);
                 (*proposed, left) = (Some(now), left - 1);
             }
             true
         });
         self.below_level = below;
-    }
-
-    /// Proposes the level, unless the shard has it. Commands that are proposed afterwards are applied at that level.
-    pub(crate) fn propose_level(&mut self, shard: ShardId, level: u32, now: Time) {
-        if self.replicas.get(&shard).is_some_and(|replica| replica.level() < level) {
-            let waiting = Waiting {
-                waiter: Waiter::Own,
-                deadline: now + PROPOSE_AGAIN_AFTER,
-                id: RequestId(0),
-            };
-            self.propose(shard, Command::Level(level), waiting);
-        }
     }
 }

@@ -64,7 +64,7 @@ impl Action {
                 Change::Activity { with, .. } => node.is_in_scope(with),
                 _ => true,
             };
-            is_in_scope && Request::Write(write).role() <= node.principal().role
+            is_in_scope && Request::write(write, None).role() <= node.principal().role
         })
     }
 

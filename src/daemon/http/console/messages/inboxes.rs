@@ -3,15 +3,12 @@ use super::action::{Action, Verb};
 use super::{PAGE_ROWS, REQUESTS_MAX, ROWS_OF_ONE_ENTITY, ROWS_PER_ENTITY, Row, excerpt, page, start};
 use crate::http::Node;
 use crate::http::call::{Call, name_of};
-use crate::http::entity::{Answer, unexpected};
-use crate::http::inbox::query;
+use crate::http::entity::Answer;
 use crate::http::problem::Problem;
 use crate::http::target::Target;
-use isx_protocol::error::Code;
-use isx_protocol::inbox::{InboxMessage, InboxQuery, InboxResponse, InboxSummary, InboxView, LIST_MAX, Origin};
+use isx_protocol::ask;
+use isx_protocol::inbox::{InboxMessage, InboxSummary, InboxView, LIST_MAX, Origin};
 use isx_protocol::key::Position;
-use isx_protocol::level;
-use isx_protocol::request::{Request, Response};
 
 const PARKED: &str = "parked";
 const FAILING: &str = "failing";
@@ -22,7 +19,6 @@ pub(in crate::http) async fn inboxes(call: &mut Call<'_, impl Node>, service: &s
     let [key, state, token] = target.parameters(["key", "state", "continue"])?;
     let (from, _) = start(service, token)?;
     let (rows, next) = match (key, state) {
-        _ if call.node().required_level() < level::HANDLERS => (Vec::new(), None),
         (Some(key), None) => (of_entity(call, (service, key)).await?, None),
         (None, Some(state @ (PARKED | FAILING | RUNNING | WAITING))) => of_service(call, service, state, from).await?,
         _ => {
@@ -41,16 +37,14 @@ async fn of_service(
 ) -> Result<(Vec<Row>, Option<Position>), Problem> {
     let (mut rows, mut requests) = (Vec::new(), 0);
     loop {
-        let request = Request::ListInboxes {
-            from,
-            to: Position::end_of(service),
-            only_parked: state == PARKED,
-            limit: LIST_MAX,
-        };
-        let (items, next) = match look(call, request).await? {
-            InboxResponse::Listed { items, next } => (items, next),
-            other => return Err(unexpected(&other.into())),
-        };
+        let (items, next) = call
+            .look(ask::list_inboxes(
+                from,
+                Position::end_of(service),
+                state == PARKED,
+                LIST_MAX,
+            ))
+            .await?;
         for inbox in items.iter().filter(|inbox| may_have(inbox, state)) {
             let entity = (service, inbox.key.as_str());
             match state {
@@ -191,26 +185,16 @@ async fn is_running(
     let Some(front) = inbox.front.as_ref().filter(|front| !front.is_parked) else {
         return Ok(false);
     };
-    match look(call, query(entity, InboxQuery::Progress { request: front.id })).await {
-        Ok(InboxResponse::Progress(Some(progress))) => {
-            let mut clauses = progress.cause.split(';');
-            Ok(clauses.next().is_some_and(|first| first.ends_with(" is running")))
-        }
-        Err(problem) if problem.code() != Code::ProtocolVersion => Err(problem),
-        _ => Ok(false),
-    }
+    let progress = call.look(ask::progress(entity.0, entity.1, front.id)).await?;
+    Ok(progress.is_some_and(|progress| {
+        progress
+            .cause
+            .split(';')
+            .next()
+            .is_some_and(|first| first.ends_with(" is running"))
+    }))
 }
 
 async fn view(call: &mut Call<'_, impl Node>, entity: (&str, &str), limit: usize) -> Result<InboxView, Problem> {
-    match look(call, query(entity, InboxQuery::Show { limit: limit as u32 })).await? {
-        InboxResponse::View(view) => Ok(view),
-        other => Err(unexpected(&other.into())),
-    }
-}
-
-async fn look(call: &mut Call<'_, impl Node>, request: Request) -> Result<InboxResponse, Problem> {
-    match call.look(request).await? {
-        Response::Inbox(answer) => Ok(*answer),
-        other => Err(unexpected(&other)),
-    }
+    call.look(ask::inbox(entity.0, entity.1, limit as u32)).await
 }

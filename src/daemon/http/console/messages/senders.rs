@@ -3,12 +3,12 @@ use super::action::{Action, Verb};
 use super::{Cursor, PAGE_ROWS, REQUESTS_MAX, ROWS_OF_ONE_ENTITY, ROWS_PER_ENTITY, Row, excerpt, page, start};
 use crate::http::Node;
 use crate::http::call::{Call, name_of};
-use crate::http::entity::{Answer, unexpected};
+use crate::http::entity::Answer;
 use crate::http::problem::Problem;
 use crate::http::target::Target;
 use isx_protocol::activity::{ActivityFilter, ActivityView, Body, ParkedView, SendView};
+use isx_protocol::ask;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response};
 
 /// The partners of one entity that are searched for parked messages.
 const PARTNERS_MAX: usize = 1_000;
@@ -31,17 +31,15 @@ async fn of_service(
     let mut rows = Vec::new();
     for _ in 0..REQUESTS_MAX {
         let (from, after) = cursor;
-        let request = Request::ListActivities {
-            from: from.clone(),
-            to: Position::end_of(service),
+        let limit = (PAGE_ROWS - rows.len()) as u32;
+        let page = ask::list_activities(
+            from.clone(),
+            Position::end_of(service),
             after,
-            filter: ActivityFilter::Parked,
-            limit: (PAGE_ROWS - rows.len()) as u32,
-        };
-        let (items, after, next) = match call.look(request).await? {
-            Response::ActivitiesListed { items, after, next } => (items, after, next),
-            other => return Err(unexpected(&other)),
-        };
+            ActivityFilter::Parked,
+            limit,
+        );
+        let (items, after, next) = call.look(page).await?;
         for item in items {
             let sender = (service, item.from.parts().1.unwrap_or_default());
             rows.extend(of_pair(call, sender, &item.to, &item.sends, ROWS_PER_ENTITY).await?);
@@ -145,15 +143,6 @@ async fn view(
     with: Option<&Position>,
     limit: usize,
 ) -> Result<ActivityView, Problem> {
-    let request = Request::Activities {
-        service: service.to_owned(),
-        key: key.to_owned(),
-        with: with.cloned(),
-        after: None,
-        limit: limit as u32,
-    };
-    match call.look(request).await? {
-        Response::Activities(view) => Ok(*view),
-        other => Err(unexpected(&other)),
-    }
+    call.look(ask::activities(service, key, with.cloned(), None, limit as u32))
+        .await
 }

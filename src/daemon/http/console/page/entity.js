@@ -125,7 +125,7 @@ function relatedCards(path, schema) {
     Parked: (row) => row.parked,
     Received: (row) => row.received,
   });
-  const work = schema?.inboxes ? [timersCard(path)] : [];
+  const work = schema ? [timersCard(path)] : [];
   return Promise.all([...work, ...children, reservations, partners]);
 }
 

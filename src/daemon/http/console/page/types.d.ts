@@ -88,7 +88,7 @@ interface Operation {
 
 type Figure = "reads" | "writes" | "errors" | "readP50" | "readP99" | "writeP50" | "writeP99";
 type Point = { at: number } & Record<Figure, number | null>;
-type Schema = { version: number; by: string; text: string; relations: string[]; inboxes: boolean } | null;
+type Schema = { version: number; by: string; text: string; relations: string[] } | null;
 
 type Verb = "retry" | "skip" | "cancel" | "resend" | "drop" | "resume";
 

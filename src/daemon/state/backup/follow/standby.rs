@@ -303,7 +303,11 @@ fn removals(source: &Catalog, own: &Catalog) -> Vec<(String, Request)> {
         let id = RequestId(0);
         (
             "the removal of a rule, a limit or a scope".to_owned(),
-            Request::Order { order, id },
+            Request::Order {
+                order,
+                id,
+                dry_run: false,
+            },
         )
     };
     orders.into_iter().map(request).collect()

@@ -316,7 +316,7 @@ fn park(pair: &Finding, id: RequestId) -> Request {
             because: format!("recover: {DOUBT}"),
         },
     };
-    Request::Write(write).with_chosen_id()
+    Request::write(write, None).with_chosen_id()
 }
 
 /// Raises the counters in a record of a [renumbered](Loss::renumber) shard, so that none repeats a value that was lost.
