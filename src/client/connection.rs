@@ -12,7 +12,9 @@ use super::dialler::{Age, Dialler};
 use super::pipeline::Pipeline;
 use isx_protocol::codec;
 use isx_protocol::error::WireError;
-use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST, negotiate};
+use isx_protocol::hello::{
+    FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST, explain_refusal, negotiate,
+};
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::previous::Dialect;
 use isx_protocol::request::ResponseFrame;
@@ -145,7 +147,7 @@ impl Connection {
             let HelloReply::Refused(error) = reply else {
                 unreachable!("two variants")
             };
-            return Err(DialError::Refused(error));
+            return Err(DialError::Refused(explain_refusal(error)));
         };
         negotiate((protocol, protocol), feature_level, &software).map_err(DialError::Refused)?;
         if expected.is_some_and(|expected| expected != node.node) {

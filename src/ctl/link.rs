@@ -39,8 +39,6 @@ use isx_protocol::waits::some_of;
 pub(crate) struct Cluster {
     survey: Survey,
     pub(crate) name: String,
-    /// The refusal of the handlers' figures to a user with a scope.
-    pub(crate) handlers_forbidden: Option<CtlError>,
     /// Whether the services and the policy come from the directory's leader.
     has_current_settings: bool,
 }
@@ -205,7 +203,6 @@ impl Cluster {
         Ok(Self {
             survey,
             name,
-            handlers_forbidden: None,
             has_current_settings,
         })
     }

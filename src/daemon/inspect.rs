@@ -22,6 +22,7 @@ use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::{self, KeyRange, Position, RowKind};
 use isx_protocol::request::Entity;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::entity::document::packing;
 use isx_state::entity::write::machine;
 use isx_state::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX};
 use isx_state::memory::Memory;
@@ -391,7 +392,7 @@ impl Lane {
             if kind != RowKind::Head as u8 {
                 return ControlFlow::Continue(());
             }
-            let entity = match machine::decode_head(row, value) {
+            let entity = match packing::decode_head(row, value) {
                 Ok(head) => machine::entity(head),
                 Err(source) => {
                     failed = Some(InspectError::Read { what: what(), source });

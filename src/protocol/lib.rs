@@ -9,11 +9,10 @@ mod encoding;
 mod entity;
 pub mod error;
 pub mod id;
-#[doc(hidden)]
-pub mod legacy;
 mod monitoring;
 pub mod previous;
 pub mod query;
+pub mod released;
 mod rpc;
 pub mod schema;
 pub mod spelling;

@@ -16,7 +16,8 @@ use super::log::Rows;
 
 /// Replaces the id of each result, which is a place in the inbox, with the id of the message at that place.
 pub fn resolve_message_ids(command: &mut Command, rows: &Rows) {
-    let Command::Write(write) = command else { return };
+    let Command::Write(command) = command else { return };
+    let write = &mut command.write;
     let Change::Inbox(change) = &mut write.change else {
         return;
     };

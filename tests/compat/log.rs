@@ -81,7 +81,7 @@ impl Replay {
             }
             Step::Restoring(shard) => {
                 let meta = self.metas.iter_mut().find(|meta| meta.shard.id == *shard);
-                meta.expect("the shard exists").shard.frozen = Some(Frozen::RESTORING);
+                meta.expect("the shard exists").shard.frozen = Some(Frozen::Restoring);
             }
             Step::Entry(write) => return E::apply(write, &mut self.metas, &mut self.rows),
         }

@@ -14,5 +14,5 @@ pub fn meta_hash(seed: u64, meta: &ReplicaMeta) -> u64 {
     let members = members.map(std::collections::BTreeSet::from_iter);
     let counts = (meta.applied, meta.entities, meta.bytes, meta.history, meta.written_off);
     let parts = (&meta.shard, &meta.clock, &meta.clients, &meta.schema, members, counts);
-    mix(seed, &meta.clients.extension.encode_after(&parts))
+    mix(seed, &meta.extension.encode_after(&parts))
 }

@@ -1,7 +1,8 @@
 //! `wire.txt`: what the previous release's nodes and clients send, and nothing stores. Earlier releases have no such file.
 use bytes::BytesMut;
 use isx_protocol::codec::{self, CodecError};
-use isx_protocol::hello::PROTOCOL_OLDEST;
+use isx_protocol::hello::{PROTOCOL_NEWEST, PROTOCOL_OLDEST, negotiate};
+use isx_protocol::level;
 use isx_protocol::message::{PeerFrame, RaftMessage, SnapshotHeader, SnapshotPart, SnapshotReply};
 use isx_protocol::previous::Dialect;
 use isx_protocol::request::{RequestFrame, ResponseFrame};
@@ -19,6 +20,7 @@ const TRANSLATED: &[&str] = &[
     "TryWrite",
     "TryChange",
     "TryShard",
+    "PullAssignments",
     "Scan",
     "Versions",
     "documents",
@@ -27,7 +29,7 @@ const TRANSLATED: &[&str] = &[
 /// Frames that this release only reads, or only writes. `isx_protocol::previous` has their tests.
 const ONE_WAY: &[&str] = &[
     "request=Operations(",
-    "request=PlainPull(",
+    "request=Pull(",
     "request=MetricsProtobuf",
     "response=Operations",
     "response=MetricsProtobuf",
@@ -108,4 +110,35 @@ fn frames_of_the_previous_release_keep_their_meaning() {
 #[test]
 fn raft_messages_and_snapshots_keep_their_bytes() {
     samples::check(&pinned(false), &roots()).unwrap_or_else(|error| panic!("wire.txt: {error}"));
+}
+
+/// A host without a certificate sends its `Join` to a reader that knows no dialects.
+#[test]
+fn a_join_has_the_same_bytes_in_both_protocols() {
+    let joins = Vec::from_iter(
+        pinned(true)
+            .into_iter()
+            .filter(|sample| sample.root == "RequestFrame" && sample.description.contains("request=Join(")),
+    );
+    assert!(!joins.is_empty());
+    for Sample { bytes, .. } in joins {
+        let expected = Dialect::of(PROTOCOL_OLDEST).read_request(&bytes);
+        assert_eq!(isx_protocol::stranger::read(&bytes), expected);
+    }
+}
+
+#[test]
+fn a_program_talks_to_the_releases_next_to_its_own() {
+    let (oldest, newest) = (PROTOCOL_OLDEST, PROTOCOL_NEWEST);
+    assert_eq!(negotiate((1, oldest), level::SERVED, "isxctl"), Ok(oldest));
+    assert_eq!(negotiate((oldest, newest), level::NEWEST, "isxctl"), Ok(newest));
+    assert_eq!(negotiate((newest, newest + 1), level::NEWEST + 1, "isxctl"), Ok(newest));
+    for (protocols, level, step) in [
+        ((1, 1), 1, "install a newer isxctl"),
+        ((1, oldest), level::SERVED - 1, "stop all its nodes"),
+        ((newest + 1, newest + 2), level::NEWEST + 2, "one release at a time"),
+    ] {
+        let refusal = negotiate(protocols, level, "isxctl").unwrap_err();
+        assert!(refusal.text.contains(step), "{}", refusal.text);
+    }
 }

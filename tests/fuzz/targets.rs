@@ -18,9 +18,11 @@ use isx_daemon::config::Config;
 use isx_formats::{Detected, Format, Options, Problem, Record, Sink};
 use isx_security::ca::JoinLine;
 use isx_state::command::{Command, Payload};
+use isx_state::entity::document::packing;
 use isx_state::entity::messages::message::{Letter, Parked, Partner, Rejections, Source};
+use isx_state::entity::write::context::{Context, Delta};
 use isx_state::entity::write::effects::NoRules;
-use isx_state::entity::write::machine::{self, Context, Delta};
+use isx_state::entity::write::machine;
 use isx_state::rows::{State, StateError, Undo};
 
 /// One way from bytes to a value.
@@ -124,7 +126,7 @@ pub fn targets() -> Vec<Target> {
         decoded::<SnapshotReply>("snapshot reply"),
         decoded::<SnapshotPart>("snapshot part"),
         decoded::<Payload>("log entry"),
-        with("head row", |bytes| drop(machine::decode_head(b"", bytes)), 16),
+        with("head row", |bytes| drop(packing::decode_head(b"", bytes)), 16),
         decoded::<Letter>("outbox row"),
         decoded::<Parked>("parked row"),
         decoded::<Partner>("partner row"),
@@ -249,7 +251,7 @@ fn apply(bytes: &[u8]) {
     }
     let commands = codec::decode::<Payload>(bytes).map_or_else(|_| Vec::new(), |payload| payload.commands);
     writes.extend(commands.into_iter().filter_map(|command| match command {
-        Command::Write(write) => Some(write),
+        Command::Write(command) => Some(command.write),
         _ => None,
     }));
     let mut rows = Rows::default();
@@ -261,6 +263,14 @@ fn apply(bytes: &[u8]) {
             shard_time_ms: 1_000 + round,
             change_at: round,
         };
-        let _ = machine::apply(write, context, &NoRules, &mut rows, &mut Delta::default());
+        let _ = machine::apply(
+            write,
+            false,
+            context,
+            &NoRules,
+            &|_| false,
+            &mut rows,
+            &mut Delta::default(),
+        );
     }
 }

@@ -397,6 +397,7 @@ fn who_speaks_for_all_attempts_can_know_of_them() {
         let name = path.display().to_string();
         if name.contains("/state/entity/")
             || name.contains("/state/testing/")
+            || name.contains("/state/apply/stale/")
             || name.contains("/tests")
             || name.ends_with("_tests.rs")
         {
@@ -427,6 +428,7 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
     for of in ["ctl", "client", "typed", "daemon/state/backup"] {
         sources(&src.join(of), &mut files);
     }
+    files.push(src.join("protocol/rpc/ask.rs"));
     let texts: Vec<String> = files
         .iter()
         .map(|path| std::fs::read_to_string(path).expect("readable"))
@@ -437,9 +439,7 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
     for sample in requests {
         let needle = format!("Request::{}", sample.variant);
         let asks = |line: &str| has(line, &needle) && !line.contains("matches!");
-        // The workers of 0.2.0 send `Pull`, and the packages send `SkipTime` through a gateway.
-        let is_asked =
-            ["Pull", "SkipTime"].contains(&sample.variant) || texts.iter().any(|text| text.lines().any(asks));
+        let is_asked = texts.iter().any(|text| text.lines().any(asks));
         let role = sample.value.role();
         match role {
             Role::Node => {
@@ -450,12 +450,9 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
                     sample.variant
                 );
             }
-            // The client makes dry runs of the others.
-            Role::Writer | Role::Admin => assert!(
-                is_asked || sample.value.is_dry_run(),
-                "{}: {role:?} may ask it and no program does",
-                sample.variant
-            ),
+            Role::Writer | Role::Admin => {
+                assert!(is_asked, "{}: {role:?} may ask it and no program does", sample.variant)
+            }
             Role::Nobody | Role::Viewer => {}
         }
     }

@@ -19,7 +19,6 @@ impl Cluster {
     /// Asks the nodes that answered before.
     pub(crate) async fn ask_handlers(&mut self, env: &Environment, client: &Client) {
         let (mut handlers, patience) = (Handlers::default(), self.patience(env));
-        let mut forbidden = None;
         let relayed = &self.relayed;
         let asked = self.answered.keys().map(|&node| async move {
             let via = relayed.get(&node).map_or(node, |relay| relay.via);
@@ -31,16 +30,12 @@ impl Cluster {
                     handlers.by_node.insert(node, stats);
                     continue;
                 }
-                Ok(Err(error)) if has_code(&error, Code::Forbidden) => {
-                    forbidden = Some(error.into());
-                    continue;
-                }
                 Ok(Err(error)) => why(error),
                 Err(_) => "no answer in time".to_owned(),
             };
             handlers.unanswered.insert(node, failure);
         }
-        (self.handlers, self.handlers_forbidden) = (handlers, forbidden);
+        self.handlers = handlers;
     }
 }
 

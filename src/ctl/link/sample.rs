@@ -49,7 +49,6 @@ pub(crate) fn cluster() -> Cluster {
     Cluster {
         survey,
         name: "test".to_owned(),
-        handlers_forbidden: None,
         has_current_settings: true,
     }
 }
@@ -162,6 +161,9 @@ fn copy(node: NodeId, shard: &ShardDescriptor) -> ReplicaStatus {
         matched: (1..=3).map(|node| (NodeId(node), 90)).collect(),
         leaderless_ms: None,
         is_asleep: false,
+        is_estimate: shard.range.service() == "campaign",
+        deleted: (0, 0),
+        lane: 0,
         ..counted()
     }
 }
@@ -203,6 +205,12 @@ fn status(node: NodeId, shards: &[ShardDescriptor]) -> NodeStatus {
             read_p99_us: Some(900),
             write_p99_us: Some(4_200),
         },
+        levels: Default::default(),
+        gateway: None,
+        observations: Vec::new(),
+        lanes: Vec::new(),
+        backups: Default::default(),
+        timeline: None,
         ..counted()
     }
 }

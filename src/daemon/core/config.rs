@@ -36,22 +36,18 @@ pub struct NodeConfig {
     /// The memory for its data.
     pub memory: Memory,
     /// Entries applied in one turn: `TURN_BYTES_MAX`, but for the simulator, whose logs are short. Unit: bytes.
-    #[doc(hidden)]
     pub turn_bytes: usize,
     /// Most log entries kept in memory for followers that are behind. The simulator makes it small, so that snapshots are
     /// frequent.
-    #[doc(hidden)]
     pub log_tail_entries: usize,
     /// Requests that the node has in hand at once, of those that wait for one shard, for other nodes, or for a merge to go on:
     /// `PENDING_REQUESTS_MAX`, but for the simulator, which has not got so many clients.
-    #[doc(hidden)]
     pub requests_max: usize,
     /// A checkpoint is made after this long, if anything changed: `CHECKPOINT_EVERY`, but for the simulator, which has not
     /// got the time.
     pub checkpoint_every: Span,
     /// Whether this node carries out operations while it leads the directory; a scenario of the simulator's wants no
     /// hand but its own.
-    #[doc(hidden)]
     pub conducts: bool,
     /// When groups in which nothing happens sleep.
     pub hibernation: Hibernation,
@@ -61,7 +57,6 @@ pub struct NodeConfig {
     /// A shard that stands still for a merge serves again after this long: `UNSEAL_AFTER`, but for the simulator.
     pub unseal_after: Span,
     /// Whether every message between entities is told as an event, and `relay` is accepted: for the simulator.
-    #[doc(hidden)]
     pub tells_messages: bool,
     /// The key that the node's certificate is for; `None` where no certificates are, as in simulations.
     pub key: Option<KeyHash>,

@@ -100,16 +100,18 @@ pub enum Effect {
         range: KeyRange,
     },
     /// The same as `KeepView`, with changes that the rows do not have.
-    #[doc(hidden)]
     KeepChangedView {
+        /// The cut.
         cut: u64,
+        /// The shard.
         shard: ShardId,
+        /// Its range.
         range: KeyRange,
+        /// What the view holds in place of the stored rows.
         changes: RowChanges,
     },
 }
 
-#[doc(hidden)]
 pub use isx_state::sketch::RowChanges;
 
 /// Effects of a step, in order.

@@ -19,7 +19,6 @@
 pub mod apply;
 pub mod check;
 mod draft;
-#[doc(hidden)]
 pub mod lanes;
 mod leaders;
 mod load;

@@ -17,13 +17,11 @@ pub fn plan_with(view: &ClusterView, goals: &Goals, intents: &[(NodeId, Intent)]
 }
 
 /// Plans for an operator who requests evenness now: no cooldown keeps the counts uneven.
-#[doc(hidden)]
 pub fn plan_requested(view: &ClusterView, goals: &Goals) -> Plan {
     reported(draft(view, goals, &[], Some(view.now_ms)), goals)
 }
 
 /// Describes the spread as it is. `requested_ms`: when an operator requested evenness, if one did.
-#[doc(hidden)]
 pub fn describe(view: &ClusterView, goals: &Goals, requested_ms: Option<u64>) -> Vec<Note> {
     draft(view, goals, &[], requested_ms).report(goals)
 }
@@ -111,7 +109,6 @@ pub fn next_steps(view: &ClusterView, goals: &Goals, running: &[Step], limits: &
 }
 
 /// [`next_steps`], where an operator may have requested evenness at `requested_ms`.
-#[doc(hidden)]
 pub fn next_steps_for(
     view: &ClusterView,
     goals: &Goals,
@@ -123,7 +120,6 @@ pub fn next_steps_for(
 }
 
 /// [`next_steps_for`], where each shard in `quarantined` has a replica on that node to be replaced first.
-#[doc(hidden)]
 pub fn next_repairs_and_steps(
     view: &ClusterView,
     goals: &Goals,

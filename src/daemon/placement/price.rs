@@ -5,11 +5,9 @@ use super::view::ClusterView;
 use isx_protocol::id::{NodeId, ShardId};
 
 /// A pace allows a node some copies at a time. Small shards share the capacity of one copy, which has this many units of 1 MiB.
-#[doc(hidden)]
 pub const UNITS_PER_COPY: u32 = 16;
 
 /// How many units the copy of a shard takes at its sender and at its receiver.
-#[doc(hidden)]
 pub fn copy_units(bytes: u64) -> u32 {
     bytes.div_ceil(1 << 20).clamp(1, UNITS_PER_COPY.into()) as u32
 }

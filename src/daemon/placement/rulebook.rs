@@ -34,7 +34,6 @@ impl<'a> Rulebook<'a> {
     }
 
     /// For a view that gets its shards in several steps. Each must use the same policy.
-    #[doc(hidden)]
     pub fn detach(self) -> Rulebook<'static> {
         Rulebook {
             services: self.services,

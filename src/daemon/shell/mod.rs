@@ -35,7 +35,6 @@ mod tests;
 pub use self::os::memory::defer_huge_pages;
 pub use self::os::stderr;
 pub use self::pki::enroll::{EnrollError, Enrolled, Enrolment, enroll};
-#[doc(hidden)]
 pub use self::pki::{enroll::enroll_with, inheritance::Gateway};
 pub use self::preflight::preflight;
 pub(crate) use self::telemetry::chain;

@@ -1,4 +1,6 @@
 //! What a log entry holds: a batch of commands and the leader's clock readings at the time.
+mod encoding;
+
 use bytes::Bytes;
 use raft_proto::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 use serde::{Deserialize, Serialize};
@@ -29,11 +31,11 @@ pub struct Payload {
     pub commands: Vec<Command>,
 }
 
-/// One change, decided by the log's order.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// One change, decided by the log's order. `encoding.rs` gives each its bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Change one entity.
-    Write(Write),
+    Write(WriteCommand),
     /// Cut the shard in two.
     Split {
         /// The shard must still be at this epoch.
@@ -121,12 +123,8 @@ pub enum Command {
     Acknowledge(Vec<Acknowledgement>),
     /// Timers whose time has come by the shard's clock; none at all only moves the clock.
     Due(Vec<Timer>),
-    /// A `Write` that is part of a trace.
-    TracedWrite(Write, TraceParent),
     /// Raises the shard's feature level for all later entries.
     Level(u32),
-    /// A `Write` whose id says nothing about other requests, although it looks numbered.
-    ChosenIdWrite(Write, Option<TraceParent>),
     /// First in each entry that release be0e491 wrote. The other commands of the entry follow the rules of that release.
     Legacy,
     /// Adds restored rows.
@@ -157,27 +155,33 @@ pub enum Command {
     /// Timers of the wall clock whose time has come.
     Tick(Vec<crate::entity::timers::schedule::Tick>),
     /// Starts or trims the shard's journal.
-    #[doc(hidden)]
     Journal(crate::journal::JournalCommand),
     /// Changes the rows of a standby.
-    #[doc(hidden)]
     ApplyCut(Box<crate::backup::load::CutRows>),
-    /// A write of any kind to a shard with history, which needs the caller's name.
-    #[doc(hidden)]
-    UserWrite(Box<UserWrite>),
     /// Sets, trims or erases retained history.
-    #[doc(hidden)]
     History(crate::history::HistoryCommand),
 }
 
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UserWrite {
+/// A write, with what the leader knew of its request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteCommand {
     pub write: Write,
     pub trace: Option<TraceParent>,
-    /// See [`Command::ChosenIdWrite`].
+    /// The write's id says nothing about other requests, although it looks numbered.
     pub has_chosen_id: bool,
-    pub user: String,
+    /// The caller's name, if the shard retains history.
+    pub user: Option<String>,
+}
+
+impl From<Write> for WriteCommand {
+    fn from(write: Write) -> Self {
+        Self {
+            write,
+            trace: None,
+            has_chosen_id: false,
+            user: None,
+        }
+    }
 }
 
 impl Payload {
@@ -187,7 +191,6 @@ impl Payload {
     }
 
     /// The same, followed by the leader's stamp if it has one.
-    #[doc(hidden)]
     pub fn encode_stamped(&self, stamp: Option<Stamp>) -> Bytes {
         stamp.map_or_else(|| self.encode(), |stamp| codec::encode(&(self, stamp)))
     }
@@ -203,12 +206,10 @@ impl Payload {
 }
 
 impl Command {
-    /// The write of a client or a worker, in any of its forms.
-    #[doc(hidden)]
+    /// The write of a client or a worker.
     pub fn as_write(&self) -> Option<&Write> {
         match self {
-            Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => Some(write),
-            Command::UserWrite(named) => Some(&named.write),
+            Command::Write(command) => Some(&command.write),
             _ => None,
         }
     }
@@ -217,15 +218,12 @@ impl Command {
     pub fn keeps_who_serves(&self) -> bool {
         match self {
             Command::Write(_)
-            | Command::TracedWrite(..)
-            | Command::ChosenIdWrite(..)
             | Command::Deliver(_)
             | Command::Acknowledge(_)
             | Command::Tick(_)
             | Command::Due(_)
             | Command::Journal(_)
             | Command::ApplyCut(_)
-            | Command::UserWrite(_)
             | Command::History(_)
             | Command::Legacy
             | Command::Level(_)
@@ -300,9 +298,7 @@ impl Command {
             | Command::Close { .. }
             | Command::Schema(_) => true,
             Command::Write(_)
-            | Command::TracedWrite(..)
             | Command::Legacy
-            | Command::ChosenIdWrite(..)
             | Command::Verify { .. }
             | Command::Directory(_)
             | Command::Deliver(_)
@@ -312,7 +308,6 @@ impl Command {
             | Command::Tick(_)
             | Command::Journal(_)
             | Command::ApplyCut(_)
-            | Command::UserWrite(_)
             | Command::History(_)
             | Command::Due(_) => false,
         }
@@ -321,9 +316,19 @@ impl Command {
     /// About how long it is in an entry. Unit: bytes.
     pub fn size(&self) -> usize {
         match self {
-            Command::Write(write) => write.change.size() + write.key.len() + write.service.len() + 40,
-            Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => {
-                write.change.size() + write.key.len() + write.service.len() + 70
+            Command::Write(WriteCommand {
+                write,
+                trace,
+                has_chosen_id,
+                user,
+            }) => {
+                let is_plain = trace.is_none() && !has_chosen_id && user.is_none();
+                let rest = if is_plain {
+                    40
+                } else {
+                    70 + user.as_ref().map_or(0, String::len)
+                };
+                write.change.size() + write.key.len() + write.service.len() + rest
             }
             Command::Split { .. } => 600,
             Command::Load { rows, .. } => rows.iter().map(|(row, value)| row.len() + value.len() + 6).sum(),
@@ -334,10 +339,6 @@ impl Command {
             | Command::Journal(_)
             | Command::History(_)
             | Command::ApplyCut(_) => codec::length(self),
-            Command::UserWrite(named) => {
-                let UserWrite { write, user, .. } = &**named;
-                write.change.size() + write.key.len() + write.service.len() + user.len() + 70
-            }
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

@@ -8,7 +8,6 @@ use isx_protocol::timer::{Missed, Schedule};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
-#[doc(hidden)]
 pub use self::dialects::standardize;
 
 /// The parser searches until the year 5000. From here on, that is one cycle of the calendar. Unit: s since 1970.
@@ -38,7 +37,6 @@ pub fn next_tick(expression: &str, zone: &str, after_ms: u64) -> Result<u64, Str
 }
 
 /// The next three ticks of a cron schedule after this time. Other schedules have none.
-#[doc(hidden)]
 pub fn preview(schedule: &Schedule, after_ms: u64) -> Vec<u64> {
     let Schedule::Cron { expression, zone, .. } = schedule else {
         return Vec::new();

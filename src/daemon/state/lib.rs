@@ -1,6 +1,6 @@
 //! The replicated state machine: what a log entry does to a shard and its rows, and the types in which both are stored.
 //!
-//! This crate is internal. Its interface may change in any release; `isx_core` re-exports the names that releases have promised.
+//! This crate is internal. Its interface may change in any release.
 //! It uses Raft's plain data types, but runs no consensus, and has no clock, thread, file or socket.
 #![allow(missing_docs, reason = "items are public only for isx's other crates")]
 
@@ -20,6 +20,7 @@ pub mod limits;
 pub mod local;
 pub mod marks;
 pub mod memory;
+mod released;
 pub mod row_kinds;
 pub mod rows;
 pub mod rules;

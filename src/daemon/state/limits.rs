@@ -5,10 +5,6 @@ use isx_protocol::codec::FRAME_BYTES_MAX;
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
 use isx_protocol::schema::{BODIES_BYTES_MAX, CHILDREN_BYTES_MAX, SENDS_MAX};
 
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use self::unused::{CERTIFICATE_WARNING, CHANGES_NODE_BYTES_MAX, PARK_FOR, RESYNC_ROWS_MAX};
-
 /// One tick of Raft's logical clock. Elections take 12 to 20 of them, so that a dead leader is replaced within half a
 /// second, and a stall of 250 ms on a busy machine does not yet start one.
 pub const TICK: Span = Span::millis(25);
@@ -44,7 +40,6 @@ pub const LOG_TAIL_BYTES_MAX: usize = 16 << 20;
 /// Log kept in memory per replica for a follower that is getting a snapshot, which may take minutes. Unit: bytes.
 pub const FOLLOWED_LOG_BYTES_MAX: usize = 256 << 20;
 /// The shards of all services of a new cluster. Unit: shards.
-#[doc(hidden)]
 pub const FOUNDING_SHARDS_MAX: usize = 16_384;
 /// Log kept in memory per replica. Unit: entries.
 pub const LOG_TAIL_ENTRIES_MAX: usize = 20_000;
@@ -77,19 +72,14 @@ pub const HEARS_WITHIN: Span = Span::millis(3 * 500);
 /// A peer unheard of for this long counts as silent.
 pub const PEER_SILENT_AFTER: Span = Span::millis(1500);
 /// Up to this many members, every node stays connected to every other.
-#[doc(hidden)]
 pub const MESH_NODES_MAX: usize = 8;
 /// Up to this many shards, the directory's leader reads all of them in one step.
-#[doc(hidden)]
 pub const WHOLE_MAP_SHARDS_MAX: usize = 4_096;
 /// With more nodes and lanes than this, a node knows only some shards, however few there are.
-#[doc(hidden)]
 pub const WHOLE_MAP_NODES_MAX: usize = 64;
 /// The most shards of other nodes that a node remembers. Up to this many, it knows all shards.
-#[doc(hidden)]
 pub const CACHED_SHARDS_MAX: usize = 16_384;
 /// The changes of shards that the directory remembers for each node. A node that has missed more gets all of its shards.
-#[doc(hidden)]
 pub const NODE_CHANGES_MAX: usize = 1_024;
 /// How long a request id is remembered with its entity, by the shard's own clock, which never runs ahead of real time.
 pub const REQUEST_DEDUP: Span = Span::secs(isx_protocol::error::REQUEST_MEMORY.as_secs());
@@ -195,14 +185,3 @@ const _: () = assert!(HEAD_REQUESTS_MAX >= 2);
 const _: () = assert!(CHANGES_KEPT_BYTES_MAX <= LEAST.changes());
 // The largest change does not make a node busy by itself.
 const _: () = assert!((MADE_BYTES_MAX as u64) < LEAST.memtable_max());
-
-#[deprecated(note = "the core does not read this limit")]
-#[allow(missing_docs)]
-mod unused {
-    use crate::time::Span;
-
-    pub const CERTIFICATE_WARNING: Span = Span::secs(30 * 86_400);
-    pub const CHANGES_NODE_BYTES_MAX: usize = 128 << 20;
-    pub const PARK_FOR: Span = Span::secs(2);
-    pub const RESYNC_ROWS_MAX: usize = 4_096;
-}

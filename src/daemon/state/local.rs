@@ -47,7 +47,6 @@ impl Suspicion {
     }
 
     /// The reason, as part of a sentence about the node.
-    #[doc(hidden)]
     pub fn describe(self) -> &'static str {
         match self {
             Self::Unreadable => "the record of whether its log is complete is damaged",

@@ -10,23 +10,24 @@ use crate::entity::write::effects::{NoRules, RelayRules, Rules};
 use crate::rows::StateError;
 use crate::shard::ShardState;
 use isx_protocol::activity::Body;
+use isx_protocol::generation;
 use isx_protocol::key::Position;
 use isx_protocol::reclaim::Floors;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
-use isx_protocol::{generation, legacy, level};
 
 /// Parsed schemas. Its contents never affect a result.
 #[derive(Debug, Default)]
 pub struct RuleCache {
-    /// Rules by service, revision and whether the legacy rules parsed them, shared by all of its shards here.
-    read: BTreeMap<(String, u64, bool), Arc<Ruleset>>,
+    /// Rules by service, revision and level, shared by all of its shards here.
+    read: BTreeMap<(String, u64, ApplyLevel), Arc<Ruleset>>,
 }
 
 /// The rules of a service, with a schema or without.
 pub struct Judge {
     schema: Option<Arc<Ruleset>>,
     plain: &'static dyn Rules,
-    level: u32,
+    level: ApplyLevel,
     floors: Floors,
     ticket_floor: Option<u64>,
     session_base: u64,
@@ -34,7 +35,6 @@ pub struct Judge {
 
 impl Rules for Judge {
     fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
-        draft.level = self.level;
         match &self.schema {
             Some(rules) => BySchema(rules).follow(draft),
             None => self.plain.follow(draft),
@@ -48,7 +48,7 @@ impl Rules for Judge {
         }
     }
 
-    fn level(&self) -> u32 {
+    fn level(&self) -> ApplyLevel {
         self.level
     }
 
@@ -84,7 +84,7 @@ impl Rules for Judge {
 }
 
 impl Judge {
-    fn new(schema: Option<Arc<Ruleset>>, shard: &ShardState, accepts_relay: bool) -> Self {
+    fn new(schema: Option<Arc<Ruleset>>, shard: &ShardState, level: ApplyLevel, accepts_relay: bool) -> Self {
         let plain: &'static dyn Rules = match accepts_relay {
             true => &RelayRules,
             false => &NoRules,
@@ -94,7 +94,7 @@ impl Judge {
             // The ticket floor applies to every entity, so a new head needs no copy of it.
             floors.closed = 0;
         }
-        let session_base = if shard.level() >= level::SESSION_GENERATIONS {
+        let session_base = if shard.apply_level().has_session_generations() {
             generation::session_base(shard.history)
         } else {
             0
@@ -102,7 +102,7 @@ impl Judge {
         Self {
             schema,
             plain,
-            level: shard.level(),
+            level,
             floors,
             ticket_floor,
             session_base,
@@ -112,43 +112,50 @@ impl Judge {
 
 /// What judges a shard's writes, for a read that is only told what there is.
 pub fn judge_to_read(shard: &ShardState, accepts_relay: bool) -> Result<Judge, StateError> {
-    let mut rules = shard.rules.clone();
+    let level = shard.apply_level();
+    let mut rules = shard.rules.clone().filter(|rules| rules.level() == level);
     if rules.is_none() && !shard.schema.is_empty() {
-        let read = shard.schema.read();
+        let read = shard.schema.read_at(level);
         rules = Some(Arc::new(
             read.map_err(|error| StateError::Malformed(error.to_string()))?,
         ));
     }
-    Ok(Judge::new(rules, shard, accepts_relay))
+    Ok(Judge::new(rules, shard, level, accepts_relay))
 }
 
 impl RuleCache {
     /// What judges a shard's writes as of its applied index.
     pub fn judge(&mut self, shard: &mut ShardState, accepts_relay: bool) -> Result<Judge, StateError> {
-        if legacy::is_active() {
-            // The legacy rules spell a schema's constants differently, so the replica must not keep this result.
-            return Ok(Judge::new(
-                self.read(shard.shard.range.service(), &shard.schema)?,
-                shard,
-                accepts_relay,
-            ));
-        }
-        if shard.rules.is_none() && !shard.schema.is_empty() {
-            shard.rules = self.read(shard.shard.range.service(), &shard.schema)?;
-        }
-        Ok(Judge::new(shard.rules.clone(), shard, accepts_relay))
+        self.judge_at(shard, shard.apply_level(), accepts_relay)
     }
 
-    pub(crate) fn read(&mut self, service: &str, schema: &Bundle) -> Result<Option<Arc<Ruleset>>, StateError> {
+    pub(crate) fn judge_at(
+        &mut self,
+        shard: &mut ShardState,
+        level: ApplyLevel,
+        accepts_relay: bool,
+    ) -> Result<Judge, StateError> {
+        if shard.rules.as_ref().is_none_or(|rules| rules.level() != level) {
+            shard.rules = self.read(shard.shard.range.service(), &shard.schema, level)?;
+        }
+        Ok(Judge::new(shard.rules.clone(), shard, level, accepts_relay))
+    }
+
+    pub(crate) fn read(
+        &mut self,
+        service: &str,
+        schema: &Bundle,
+        level: ApplyLevel,
+    ) -> Result<Option<Arc<Ruleset>>, StateError> {
         if schema.is_empty() {
             return Ok(None);
         }
-        let name = (service.to_owned(), schema.revision, legacy::is_active());
+        let name = (service.to_owned(), schema.revision, level);
         if let Some(known) = self.read.get(&name) {
             return Ok(Some(known.clone()));
         }
         // Another version of isx found this text good: this one must not go on without understanding it.
-        let read = schema.read().map_err(|error| {
+        let read = schema.read_at(level).map_err(|error| {
             StateError::Malformed(format!(
                 "a schema that this isx does not understand; upgrade it: {error}"
             ))

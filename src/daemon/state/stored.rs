@@ -6,6 +6,7 @@ use raft_proto::eraftpb::{ConfState, Entry, HardState};
 use serde::{Deserialize, Serialize};
 
 use isx_protocol::client_record::ClientRecords;
+use isx_protocol::extension::ShardExtension;
 use isx_protocol::id::{ClusterId, Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::message::ChunkHash;
@@ -84,6 +85,9 @@ pub struct ReplicaMeta {
     /// The replica was removed from the shard, or its shard was absorbed: it must never be made again. A later one with a
     /// higher id may.
     pub destroyed: bool,
+    /// The shard's level and other state since level 2. [`ShardExtension::encode_after`] writes it behind the other fields.
+    #[serde(skip)]
+    pub extension: ShardExtension,
 }
 
 /// Everything that a node finds in its store when it starts.
@@ -229,6 +233,7 @@ pub fn empty_meta(id: ShardId) -> ReplicaMeta {
         schema: Bundle::default(),
         history: 0,
         destroyed: false,
+        extension: ShardExtension::default(),
     }
 }
 

@@ -10,7 +10,7 @@ use isx_state::local::fence_row;
 pub(crate) fn level_of(replicas: &[StoredReplica], rows: Option<&Memtable>) -> u32 {
     let (key, _) = fence_row(level::BASE);
     let fence = rows.and_then(|rows| codec::decode(rows.get(&key, hash(&key))??).ok());
-    let levels = replicas.iter().map(|replica| replica.meta.clients.extension.level);
+    let levels = replicas.iter().map(|replica| replica.meta.extension.level);
     levels.chain(fence).fold(level::BASE, u32::max)
 }
 
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn the_format_rises_with_a_fence_or_a_replica_and_never_falls() {
-        for (fence, shard, format) in [(None, 1, 5u32), (Some(2), 1, 6), (None, 2, 6), (Some(3), 2, 7)] {
+        for (fence, shard, format) in [(None, 1, 7u32), (Some(3), 3, 7), (Some(4), 3, 8), (None, 4, 8)] {
             let dir = tempfile::tempdir().unwrap();
             isx_durable::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
             let mut opened = open(dir.path(), CHECK).unwrap();
@@ -47,7 +47,7 @@ mod tests {
                 opened.store.put(key, Some(value));
             }
             let mut metas = [meta(ShardId(1), 1), meta(ShardId(2), 1)];
-            metas[0].clients.extension.level = shard;
+            metas[0].extension.level = shard;
             for meta in metas.clone() {
                 opened.writer.checkpoint(opened.store.checkpoint(vec![meta])).unwrap();
                 opened.store.checkpointed();

@@ -6,6 +6,7 @@ use super::pages::tables::File;
 use super::tests::CHECK;
 use super::{FileKind, OpenError, open};
 use isx_durable::first_start::write_mark;
+use isx_protocol::level;
 
 #[test]
 fn each_format_is_taken_over_or_left_as_it_is() {
@@ -27,7 +28,7 @@ fn each_format_is_taken_over_or_left_as_it_is() {
         written.expect("written");
         let expected = match (format, open(dir, CHECK).map(drop)) {
             (..FORMAT_OLDEST, Err(OpenError::Earlier { .. })) => format,
-            (FORMAT_OLDEST..=FORMAT, Ok(())) => format,
+            (FORMAT_OLDEST..=FORMAT, Ok(())) => format.max(level::state_format(level::SERVED)),
             (_, Err(OpenError::Format { .. })) if format > FORMAT => format,
             other => panic!("{other:?}"),
         };

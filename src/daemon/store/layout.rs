@@ -102,7 +102,7 @@ pub(super) struct StoredReplica {
 
 impl StoredReplica {
     pub(super) fn encode(&self) -> Vec<u8> {
-        [&[REPLICA_VERSION][..], &self.meta.clients.extension.encode_after(self)].concat()
+        [&[REPLICA_VERSION][..], &self.meta.extension.encode_after(self)].concat()
     }
 
     pub(super) fn decode(value: &[u8]) -> Result<Self, String> {
@@ -110,7 +110,7 @@ impl StoredReplica {
             Some((&REPLICA_VERSION, content)) => {
                 let (mut replica, extension): (Self, _) =
                     ShardExtension::decode_after(content).map_err(|error| error.to_string())?;
-                replica.meta.clients.extension = extension;
+                replica.meta.extension = extension;
                 Ok(replica)
             }
             Some((version, _)) => Err(format!("its version is {version}; this isxd reads {REPLICA_VERSION}")),
@@ -165,7 +165,7 @@ pub(super) fn number_key(number: u64) -> Bytes {
 
 /// The newest format that this build reads and writes.
 pub(super) const FORMAT: u32 = level::STATE_FORMAT;
-/// The format of a store that is not fenced. A new store has it, because its node may join a cluster at level 1.
+/// The oldest format that opens without a conversion.
 pub(super) const FORMAT_OLDEST: u32 = level::state_format(level::BASE);
 pub(super) const FORMAT_KEY: Bytes = Bytes::from_static(b"format");
 pub(super) const LEVELS_KEY: Bytes = Bytes::from_static(b"levels");

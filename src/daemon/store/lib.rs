@@ -9,7 +9,7 @@
 //! * **`state.redb`** holds the applied rows behind a memtable. [`Store::checkpoint`] freezes the memtable,
 //!   [`StateWriter::checkpoint`] writes it out sorted with the replicas' metas: rows and applied indexes are one unit. Each adds a *run*, and
 //!   [`StateWriter::merge`] makes one of several (`levels`).
-//! * After a crash the log is replayed from each replica's applied index ([`Recovered`]).
+//! * After a crash the log is replayed from each replica's applied index ([`isx_state::stored::Recovered`]).
 //!
 //! Two files: a checkpoint never delays a commit of the log.
 //!
@@ -61,9 +61,7 @@ mod state;
 mod tests;
 mod wal;
 
-pub use self::wal::log;
 pub use files::{check_directory, inspect, open, open_telling};
-pub use isx_state::stored::Recovered;
 pub use legacy::CONVERSION;
 pub use open::{Opened, StoreIdentityCheck};
 pub use pages::tables::is_guarded;
@@ -87,7 +85,6 @@ enum FileKind {
 }
 
 /// The paths of the log and of the state file in a data directory.
-#[doc(hidden)]
 pub fn files_in(dir: &std::path::Path) -> [PathBuf; 2] {
     [FileKind::Log, FileKind::State].map(|kind| dir.join(kind.name()))
 }

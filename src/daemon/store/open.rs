@@ -20,8 +20,8 @@ use super::wal::log::{LogWriter, ReadLog, read_log};
 use super::wal::segments;
 use super::wal::segments::{Fault, Medium, Segments};
 use super::{FileKind, OpenError};
-use isx_protocol::codec;
 use isx_protocol::id::{ClusterId, NodeId};
+use isx_protocol::{codec, level};
 use isx_state::local::Suspicion;
 use isx_state::stored::{Recovered, StoreIdentity};
 
@@ -95,7 +95,11 @@ pub(super) fn format(file: &File, kind: FileKind, identity: &StoreIdentity) -> R
         for table in Table::OF_STATE {
             tables.create(table)?;
         }
-        tables.put(Table::About, &FORMAT_KEY, &FORMAT_OLDEST.to_le_bytes())?;
+        tables.put(
+            Table::About,
+            &FORMAT_KEY,
+            &level::state_format(level::SERVED).to_le_bytes(),
+        )?;
         tables.put(Table::About, &OWNER_KEY, &postcard::to_stdvec(&owner)?)
     });
     result.map_err(|source| OpenError::Create {
@@ -283,10 +287,13 @@ fn begin_life(state: &File, generation: u64, path: &std::path::Path) -> Result<u
         tables.put(Table::About, &GENERATION_KEY, &generation.to_le_bytes())?;
         tables.put(Table::About, &LIFE_KEY, &life.to_le_bytes())
     });
-    written.map_err(|source| OpenError::Create {
-        path: path.to_owned(),
-        source,
-    })?;
+    // From now on the log can get the entries that raise a shard to the served level, which older releases cannot decode.
+    written
+        .and_then(|()| crate::fence::raise(state, level::SERVED))
+        .map_err(|source| OpenError::Create {
+            path: path.to_owned(),
+            source,
+        })?;
     Ok(life)
 }
 

@@ -307,7 +307,6 @@ impl Store {
     }
 
     /// The same for the row ranges of a snapshot's manifest, which can include the shard's journal and history.
-    #[doc(hidden)]
     pub fn snapshot_of(&self, ranges: &[(Bytes, Bytes)]) -> Result<SnapshotRows, StateError> {
         self.readable()?;
         let mut rows = SnapshotRows::new(self.readers.clone());
@@ -363,11 +362,6 @@ impl Store {
     /// Size of both files. Unit: bytes.
     pub fn bytes(&self) -> u64 {
         (self.files.bytes)()
-    }
-
-    /// Rows in the memtable, frozen or not: what the next checkpoints have to write.
-    pub fn memtable_rows(&self) -> usize {
-        self.active.len() + self.frozen.as_ref().map_or(0, |frozen| frozen.len())
     }
 
     /// Checks that the parts of the store agree. Debug builds of both drivers, and so all simulations, call it after each round.

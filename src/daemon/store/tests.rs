@@ -11,7 +11,7 @@ use isx_protocol::id::{Epoch, ReplicaId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::rows::State;
-use isx_state::stored::{Install, LogBatch, ReplicaMeta, ShardWrite, StagedCopy};
+use isx_state::stored::{Install, LogBatch, Recovered, ReplicaMeta, ShardWrite, StagedCopy};
 
 pub(super) const CHECK: StoreIdentityCheck = StoreIdentityCheck {
     cluster: ClusterId(77),
@@ -61,6 +61,7 @@ pub(super) fn meta(shard: ShardId, applied: u64) -> ReplicaMeta {
         log_from: LogSeq(0),
         clock: Default::default(),
         clients: Default::default(),
+        extension: Default::default(),
         entities: 0,
         bytes: 0,
         written_off: false,

@@ -208,17 +208,14 @@ fn few_copies(cluster: &Survey, shards: &[ShardHealth<'_>], found: &mut Found) {
 const COPIES_USUAL: usize = 3;
 
 fn frozen(cluster: &Survey, shard: &ShardDescriptor, found: &mut Found) {
-    let Some(frozen) = shard
-        .frozen
-        .filter(|frozen| frozen.ends_ms > cluster.as_of_ms && !shard.is_restoring())
-    else {
+    let Some(ends_ms) = shard.freeze_ends_ms(cluster.as_of_ms) else {
         return;
     };
-    let left = span(frozen.ends_ms - cluster.as_of_ms);
+    let left = span(ends_ms - cluster.as_of_ms);
     let what = format!(
         "{}: an operator froze it: writes are refused until {}, for {left}; do not thaw it if a standby was promoted",
         shard.id,
-        (cluster.timestamp)(frozen.ends_ms)
+        (cluster.timestamp)(ends_ms)
     );
     found.add(
         "SHARD_FROZEN",

@@ -110,29 +110,68 @@ impl NewToken {
 
 /// A bearer token for HTTP. It travels with the map under its hash, so that each node judges callers without a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedHttpToken", into = "EncodedHttpToken")]
 pub struct HttpToken {
     /// Viewer, writer or admin.
     pub role: Role,
-    /// Who made it, and for which [user](HttpToken::user).
+    /// Who made it.
     pub by: String,
+    /// The user that it acts as. Without one, the token is a principal of its own.
+    pub user: Option<String>,
     /// When, by the clock of the directory's leader. Unit: ms since 1970.
     pub made_ms: u64,
     /// When it ends. Unit: ms since 1970.
     pub ends_ms: u64,
 }
 
-/// Separates creator and user in [`HttpToken::by`]. No name has a space, and released clients could not decode another field.
+/// Separates creator and user in an attribution. No name has a space.
 const FOR_USER: &str = " for ";
 
 impl HttpToken {
-    /// The value of `by` for a token that acts as a user.
-    pub fn attribution(creator: &str, user: &str) -> String {
-        format!("{creator}{FOR_USER}{user}")
+    /// Who made it and for which user, as one text: `ada for shop`.
+    pub fn attribution(&self) -> String {
+        self.user
+            .as_ref()
+            .map_or_else(|| self.by.clone(), |user| format!("{}{FOR_USER}{user}", self.by))
     }
 
-    /// The user that it acts as. Without one, the token is a principal of its own.
+    /// The user that it acts as.
     pub fn user(&self) -> Option<&str> {
-        self.by.split_once(FOR_USER).map(|(_, user)| user)
+        self.user.as_deref()
+    }
+}
+
+/// The stored and sent form of [`HttpToken`], whose `by` is the attribution.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "HttpToken")]
+struct EncodedHttpToken {
+    role: Role,
+    by: String,
+    made_ms: u64,
+    ends_ms: u64,
+}
+
+impl From<HttpToken> for EncodedHttpToken {
+    fn from(token: HttpToken) -> Self {
+        Self {
+            role: token.role,
+            by: token.attribution(),
+            made_ms: token.made_ms,
+            ends_ms: token.ends_ms,
+        }
+    }
+}
+
+impl From<EncodedHttpToken> for HttpToken {
+    fn from(token: EncodedHttpToken) -> Self {
+        let (by, user) = token.by.split_once(FOR_USER).unzip();
+        Self {
+            role: token.role,
+            by: by.unwrap_or(&token.by).to_owned(),
+            user: user.map(str::to_owned),
+            made_ms: token.made_ms,
+            ends_ms: token.ends_ms,
+        }
     }
 }
 
@@ -160,6 +199,16 @@ mod tests {
         let id = TokenHash([7; 32]).id();
         assert_eq!(id.to_string().parse(), Ok(id));
         assert!("t-".parse::<TokenId>().is_err() && "7".parse::<TokenId>().is_err());
+    }
+
+    #[test]
+    fn a_tokens_user_is_stored_in_its_attribution() {
+        for (text, user) in [("ada", None), ("ada for shop", Some("shop"))] {
+            let bytes = crate::codec::encode(&(Role::Writer, text, 1u64, 2u64));
+            let token: HttpToken = crate::codec::decode(&bytes).unwrap();
+            assert_eq!((&*token.by, token.user()), ("ada", user));
+            assert_eq!(crate::codec::encode(&token), bytes);
+        }
     }
 
     #[test]

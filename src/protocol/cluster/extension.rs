@@ -125,19 +125,19 @@ impl ShardExtension {
 impl SnapshotManifest {
     /// Encodes the manifest with the shard's extension.
     pub fn encode(&self) -> Bytes {
-        self.clients.extension.encode_after(self)
+        self.extension.encode_after(self)
     }
 
     /// Where the snapshot's rows lie, in key order.
     #[doc(hidden)]
     pub fn row_ranges(&self) -> Vec<(Bytes, Bytes)> {
-        row_ranges(&self.shard.range, self.clients.extension.has_side_rows())
+        row_ranges(&self.shard.range, self.extension.has_side_rows())
     }
 
     /// Decodes a manifest of any level.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut manifest, extension): (Self, _) = ShardExtension::decode_after(bytes)?;
-        manifest.clients.extension = extension;
+        manifest.extension = extension;
         Ok(manifest)
     }
 }

@@ -37,13 +37,50 @@ pub struct Sealed {
     pub term: u64,
 }
 
-/// A shard that an operator has frozen: it takes no writes for a while.
+/// Why a shard takes no writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Frozen {
-    /// Until then, on the shard's own clock. Unit: ms.
-    pub until_ms: u64,
-    /// About when that is, for people. Unit: ms since 1970.
-    pub ends_ms: u64,
+#[serde(from = "EncodedFrozen", into = "EncodedFrozen")]
+pub enum Frozen {
+    /// An operator has frozen it for a while.
+    ByOperator {
+        /// Until then, on the shard's own clock. Unit: ms.
+        until_ms: u64,
+        /// About when that is, for people. Unit: ms since 1970.
+        ends_ms: u64,
+    },
+    /// A restore has yet to open it.
+    Restoring,
+}
+
+/// The stored and sent form of [`Frozen`].
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Frozen")]
+struct EncodedFrozen {
+    until_ms: u64,
+    ends_ms: u64,
+}
+
+impl From<Frozen> for EncodedFrozen {
+    fn from(frozen: Frozen) -> Self {
+        match frozen {
+            Frozen::ByOperator { until_ms, ends_ms } => Self { until_ms, ends_ms },
+            Frozen::Restoring => Self {
+                until_ms: u64::MAX,
+                ends_ms: 253_370_764_800_000,
+            },
+        }
+    }
+}
+
+impl From<EncodedFrozen> for Frozen {
+    fn from(encoded: EncodedFrozen) -> Self {
+        let EncodedFrozen { until_ms, ends_ms } = encoded;
+        if encoded == Self::Restoring.into() {
+            Self::Restoring
+        } else {
+            Self::ByOperator { until_ms, ends_ms }
+        }
+    }
 }
 
 /// One copy of a shard: where it is and what it counts for.
@@ -70,7 +107,7 @@ pub struct ShardDescriptor {
     pub replicas: Vec<ReplicaDescriptor>,
     /// Set while it waits to be absorbed by its left neighbour.
     pub sealed: Option<Sealed>,
-    /// Set while an operator keeps writes away, and for a while after.
+    /// Set during a restore, and during an operator's freeze and for a while after.
     pub frozen: Option<Frozen>,
     /// Shards that this one has absorbed, and those that they had: the latest [`ABSORBED_KEPT`]. They are no more.
     pub absorbed: Vec<ShardId>,
@@ -85,29 +122,23 @@ pub struct ShardDescriptor {
 /// part in this many others.
 pub const ABSORBED_KEPT: usize = 128;
 
-impl Frozen {
-    /// Marks a shard that is being restored. Released clients see a freeze that ends in the year 9999.
-    pub const RESTORING: Self = Self {
-        until_ms: u64::MAX,
-        ends_ms: 253_370_764_800_000,
-    };
-}
-
 impl ShardDescriptor {
     /// Whether a restore has yet to open the shard. Until then it serves no reads or writes, and sends no messages.
     pub fn is_restoring(&self) -> bool {
-        self.frozen == Some(Frozen::RESTORING)
+        self.frozen == Some(Frozen::Restoring)
     }
 
-    /// Whether an operator keeps writes away, by the label that people read.
+    /// When an operator's freeze ends, unless it has ended by `wall_ms`. Unit: ms since 1970.
+    pub fn freeze_ends_ms(&self, wall_ms: u64) -> Option<u64> {
+        match self.frozen? {
+            Frozen::ByOperator { ends_ms, .. } => (ends_ms > wall_ms).then_some(ends_ms),
+            Frozen::Restoring => None,
+        }
+    }
+
+    /// Whether a restore or an operator keeps writes away, by the label that people read.
     pub fn is_frozen(&self, wall_ms: u64) -> bool {
-        self.frozen.is_some_and(|frozen| frozen.ends_ms > wall_ms)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_frozen`")]
-    pub fn is_held(&self, wall_ms: u64) -> bool {
-        self.is_frozen(wall_ms)
+        self.is_restoring() || self.freeze_ends_ms(wall_ms).is_some()
     }
 
     /// Whether the shard is between two configurations.
@@ -154,5 +185,22 @@ impl ShardDescriptor {
     pub fn size(&self) -> usize {
         let ids = self.absorbed.len() + self.quarantined.len();
         self.range.start.0.len() + self.range.end.0.len() + self.replicas.len() * 21 + ids * 10 + 100
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{decode, encode};
+
+    #[test]
+    fn a_freeze_and_a_restore_keep_their_bytes() {
+        let (until_ms, ends_ms) = (u64::MAX, 7);
+        for (frozen, bytes) in [
+            (Frozen::ByOperator { until_ms, ends_ms }, encode(&(until_ms, ends_ms))),
+            (Frozen::Restoring, encode(&(u64::MAX, 253_370_764_800_000u64))),
+        ] {
+            assert_eq!((encode(&frozen), decode(&bytes)), (bytes, Ok(frozen)));
+        }
     }
 }

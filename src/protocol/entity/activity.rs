@@ -144,20 +144,17 @@ pub enum BodyOf<R> {
         params: Bytes,
     },
     /// A call of a workflow's run, which gets exactly one `Answer`. Only nodes see it.
-    #[doc(hidden)]
     Ask {
         token: String,
         action: String,
         params: Bytes,
     },
     /// The outcome of an `Ask`. Only nodes see it.
-    #[doc(hidden)]
     Answer { token: String, outcome: Answer },
 }
 
 /// The outcome of a run's call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum Answer {
     /// With any JSON value.
     Replied(Bytes),
@@ -419,32 +416,29 @@ impl Body {
         }
     }
 
-    /// A form for display that released clients can decode.
-    pub fn for_clients(self) -> Self {
-        if let Self::Answer {
-            outcome: Answer::Refused(reason),
-            ..
-        } = &self
-        {
-            return Self::named("reply", serde_json::json!({"refused": reason}).to_string().into());
-        }
-        if let Self::Reply { reply, .. }
-        | Self::Answer {
-            outcome: Answer::Replied(reply),
-            ..
-        } = &self
-        {
-            return Self::named("reply", [br#"{"reply":"#, &reply[..], b"}"].concat().into());
-        }
-        if let Self::Timer { action, params, .. } | Self::Ask { action, params, .. } = self {
-            return Self::Call { action, params };
-        }
-        let Self::Settlement(message) = &self else { return self };
-        let (action, number, amount) = message.summary();
-        Self::named(
-            action,
-            format!(r#"{{"reservation":{number},"amount":{amount}}}"#).into(),
-        )
+    /// Its document, patch, parameters or answer as JSON, for display.
+    pub fn data(&self) -> Option<Bytes> {
+        Some(match self {
+            Self::Put { document: data }
+            | Self::Merge { patch: data }
+            | Self::Call { params: data, .. }
+            | Self::Timer { params: data, .. }
+            | Self::Ask { params: data, .. } => data.clone(),
+            Self::Reply { reply, .. }
+            | Self::Answer {
+                outcome: Answer::Replied(reply),
+                ..
+            } => [br#"{"reply":"#, &reply[..], b"}"].concat().into(),
+            Self::Answer {
+                outcome: Answer::Refused(reason),
+                ..
+            } => serde_json::json!({"refused": reason}).to_string().into(),
+            Self::Settlement(message) => {
+                let (_, number, amount) = message.summary();
+                format!(r#"{{"reservation":{number},"amount":{amount}}}"#).into()
+            }
+            _ => return None,
+        })
     }
 
     /// As what comes back with a refusal.

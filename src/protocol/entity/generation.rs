@@ -15,45 +15,38 @@ const LAST: u64 = 250_000;
 const _: () = assert!((LAST + 1) * EPOCHS < 1 << 48 && (LAST + 1) * VERSIONS < 1 << 53 && LAST < u64::MAX / PLACES);
 
 /// How often a cluster can be recovered in place. Each time takes a part of the generation's epochs, places and versions.
-#[doc(hidden)]
 pub const RECOVERIES_MAX: u64 = 60;
 const RECOVERY_EPOCHS: u64 = 10_000_000;
 const RECOVERY_PLACES: u64 = 1 << 40;
 const RECOVERY_VERSIONS: u64 = 1_000_000_000;
 /// A recovery raises each counter by at least this much, which exceeds what one entity can have lost.
-#[doc(hidden)]
 pub const RECOVERY_JUMP: u64 = RECOVERY_VERSIONS / 2;
 const _: () = assert!(RECOVERIES_MAX < EPOCHS / RECOVERY_EPOCHS && RECOVERIES_MAX < PLACES / RECOVERY_PLACES);
 
 /// The first epoch of the shards that the recovery with this number creates in the generation of `epoch`.
 ///
 /// A recovery stays within the generation, because released clients cannot watch a service whose shards are in several.
-#[doc(hidden)]
 pub fn recovery_epoch(epoch: Epoch, number: u64) -> Epoch {
     Epoch(epoch.0 - epoch.0 % EPOCHS + number * RECOVERY_EPOCHS)
 }
 
 /// The number of the last recovery that has replaced a part of a shard with this epoch, or 0.
-#[doc(hidden)]
 pub fn recovery_of(epoch: Epoch) -> u64 {
     epoch.0 % EPOCHS / RECOVERY_EPOCHS
 }
 
 /// Whether a recovery creates shards with this epoch.
-#[doc(hidden)]
 pub fn is_recovery_epoch(epoch: Epoch) -> bool {
     recovery_of(epoch) > 0 && epoch.0.is_multiple_of(RECOVERY_EPOCHS)
 }
 
 /// The place at which a shard that a recovery has created with this epoch opens.
-#[doc(hidden)]
 pub fn recovery_place(epoch: Epoch) -> u64 {
     first_place(epoch) + recovery_of(epoch) * RECOVERY_PLACES
 }
 
 /// Raises a version, or a number of a session or a reservation, above those that may have been lost. Even a counter from an old
 /// backup ends above those of all earlier recoveries.
-#[doc(hidden)]
 pub fn after_recovery(counter: u64, epoch: Epoch) -> u64 {
     let block = session_base(first_place(epoch)) + recovery_of(epoch) * RECOVERY_VERSIONS;
     block.max(counter.saturating_add(RECOVERY_JUMP))
@@ -86,7 +79,6 @@ pub fn next_version(current: u64, place: u64) -> u64 {
 }
 
 /// The session numbers of this place's generation lie above the result. They have blocks of the same size as versions.
-#[doc(hidden)]
 pub fn session_base(place: u64) -> u64 {
     place / PLACES * VERSIONS
 }

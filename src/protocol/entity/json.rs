@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 
-use crate::legacy;
+use crate::released::{self, ApplyLevel};
 use crate::scan::{self, Next, ObjectWriter, Scanner};
 
 /// Deepest nesting of a document. Unit: levels.
@@ -36,9 +36,6 @@ pub fn value(text: &str) -> Result<&str, String> {
 /// The document that `patch` makes of `document` (RFC 7396), in one pass over each. What the patch does not name keeps its
 /// bytes, white space included; what the patch brings keeps the spelling that it came with. The result is checked.
 pub fn merge_patch(document: &[u8], patch: &[u8]) -> Result<Bytes, String> {
-    if legacy::is_active() {
-        return legacy::merge_patch(document, patch).map_err(|error| error.to_string());
-    }
     let mut patch_text = Scanner::new(patch)?;
     expect_object(&mut patch_text, "a merge patch")?;
     let patch = Members::read(&mut patch_text, 0)?;
@@ -54,6 +51,14 @@ pub fn merge_patch(document: &[u8], patch: &[u8]) -> Result<Bytes, String> {
     out.extend_from_slice(&document[end..]);
     check_document(&out)?;
     Ok(out.into())
+}
+
+/// [`merge_patch`] by the rules of `level`.
+pub fn merge_patch_at(document: &[u8], patch: &[u8], level: ApplyLevel) -> Result<Bytes, String> {
+    match level.keeps_spelling() {
+        true => merge_patch(document, patch),
+        false => released::merge_patch(document, patch).map_err(|error| error.to_string()),
+    }
 }
 
 /// Fails unless an object is next.

@@ -172,7 +172,6 @@ fn is_boundary(name: &[u8]) -> bool {
 }
 
 /// Bytes that sort just below `end`. No shard boundary lies between the two, because keys never contain 0xff.
-#[doc(hidden)]
 pub fn just_below(end: &[u8]) -> Bytes {
     match end.split_last() {
         Some((&last, rest)) if last > 0 => [rest, &[last - 1, 0xff]].concat().into(),

@@ -41,7 +41,6 @@ impl Listing {
 
     /// Lists the keys with a prefix from `from` to before `to`, and continues after `token`, which [`bind`] may have marked.
     /// `None` if that is the continuation of another listing.
-    #[doc(hidden)]
     pub fn of(
         service: &str,
         (prefix, from, to): (&str, &str, Option<&str>),
@@ -126,12 +125,6 @@ impl Listing {
         items
     }
 
-    /// Goes back to an entity that was listed and not used.
-    pub fn back_to(&mut self, key: &str) {
-        self.is_over = false;
-        self.resume = Some(Position::new(self.keys.service(), key));
-    }
-
     fn go_on(&mut self, at: Option<Position>) {
         if at.as_ref().is_some_and(Position::is_hashed) {
             self.order = KeyOrder::Hashed;
@@ -153,7 +146,6 @@ impl Listing {
 }
 
 /// Identifies the keys of a listing, for [`bind`]. It is empty for all keys.
-#[doc(hidden)]
 pub fn scope(prefix: &str, from: &str, to: Option<&str>) -> String {
     match (prefix, from, to) {
         ("", "", None) => String::new(),
@@ -162,7 +154,6 @@ pub fn scope(prefix: &str, from: &str, to: Option<&str>) -> String {
 }
 
 /// Marks a continuation as that of a listing which leaves entities out. In another listing, it would skip those.
-#[doc(hidden)]
 pub fn bind(token: String, scope: &str) -> String {
     match scope {
         "" => token,
@@ -171,7 +162,6 @@ pub fn bind(token: String, scope: &str) -> String {
 }
 
 /// Reverses [`bind`]. `None` if the continuation is bound to another scope.
-#[doc(hidden)]
 pub fn unbind<'t>(token: &'t str, scope: &str) -> Option<&'t str> {
     match token.rsplit_once('.') {
         Some((plain, _)) => (bind(plain.to_owned(), scope) == token).then_some(plain),

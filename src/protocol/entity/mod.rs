@@ -1,10 +1,10 @@
 //! Keys, documents, writes, and messages between entities.
+#![allow(missing_docs, reason = "many items are public only for isx's other crates")]
 pub mod activity;
 pub mod change;
 pub mod commit;
 pub mod export;
 pub mod generation;
-#[doc(hidden)]
 pub mod grammar;
 pub mod history;
 pub mod json;

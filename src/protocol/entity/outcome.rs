@@ -67,7 +67,6 @@ impl From<Rejection> for MessageState {
 }
 
 /// Sends reads to a cluster.
-#[doc(hidden)]
 pub trait Lookup: Send {
     type Error: Send;
 
@@ -83,7 +82,6 @@ pub trait Lookup: Send {
 type Origin = (u64, u64);
 
 /// The current state of one message.
-#[doc(hidden)]
 pub async fn message_state<L: Lookup>(
     cluster: &mut L,
     sender: &Position,
@@ -193,7 +191,6 @@ async fn arrived<L: Lookup>(
 
 /// Checks each message that a history shows as applied, because one entity's rows prove only that it arrived. A message whose
 /// outcome is no longer kept is left out. After a failed lookup, the remaining ones count as pending.
-#[doc(hidden)]
 pub async fn verify_history<L: Lookup>(cluster: &mut L, entity: &Position, history: &mut History) {
     let mut is_reachable = true;
     for mut trace in std::mem::take(&mut history.messages) {
@@ -225,7 +222,6 @@ pub async fn verify_history<L: Lookup>(cluster: &mut L, entity: &Position, histo
 }
 
 /// The reservations with these numbers, or all if there are none.
-#[doc(hidden)]
 pub async fn reservations<L: Lookup>(
     cluster: &mut L,
     requester: &Position,
@@ -263,7 +259,6 @@ pub fn reservations_of(change: &Change, written: &Written) -> Vec<u64> {
 }
 
 /// One JSON object per number. A reservation that could not be read has the state `unknown`.
-#[doc(hidden)]
 pub fn reservations_json(numbers: &[u64], found: &[Reservation]) -> serde_json::Value {
     let item = |&number: &u64| match found.iter().find(|known| known.operation.operation == number) {
         Some(known) => known.to_json(),

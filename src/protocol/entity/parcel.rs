@@ -42,7 +42,6 @@ pub enum Content {
         bound: u64,
     },
     /// The latest state of an index entry. It needs no ticket, and leaves no mark.
-    #[doc(hidden)]
     Update {
         /// It comes back in [`Receipt::Applied`].
         number: u64,
@@ -51,7 +50,6 @@ pub enum Content {
 }
 
 /// What an index entry is to hold.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexUpdate {
     /// The update takes effect only if the entry's version is lower.

@@ -57,7 +57,6 @@ impl Path {
     }
 
     /// Explains why the path cannot exist in this document: it names a member of a value that is not an object.
-    #[doc(hidden)]
     pub fn obstacle(&self, json: &str) -> Option<String> {
         self.obstacle_in(child(json, self.0.first()?)?, |found| found != "null")
     }

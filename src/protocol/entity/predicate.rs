@@ -220,7 +220,6 @@ impl FromStr for Predicate {
 }
 
 /// Reads a condition of a stored schema, in which everything after the operator is one value. This is part of the state's format.
-#[doc(hidden)]
 pub fn stored(text: &str) -> Result<Predicate, String> {
     let (path, op, value) = split(text)?;
     let value = value.trim_ascii();

@@ -26,7 +26,6 @@ impl Retention {
 }
 
 /// The highest counters of a shard's reclaimed entities. A key without rows starts from them.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floors {
     pub version: u64,
@@ -59,7 +58,6 @@ impl Floors {
 }
 
 /// Counts what a shard holds beside its entities, or a change of those counts. Like the totals, they are estimates during a recount.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Residue {
     /// Head rows without a document.

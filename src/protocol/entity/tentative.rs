@@ -7,10 +7,6 @@ use crate::error::{Code, WireError};
 use crate::key::Position;
 use crate::units::ENTITY_TTL;
 
-#[doc(hidden)]
-#[deprecated(note = "use `units::ENTITY_TTL`")]
-pub const TTL_MS_MAX: u64 = crate::units::ENTITY_TTL.most_ms;
-
 /// Operations that a requester may have open. Unit: operations.
 pub const OPEN_OPERATIONS_MAX: u32 = 1_000;
 /// Operations that others may have open with one holder. Unit: operations.

@@ -149,13 +149,11 @@ impl Timer {
 }
 
 /// How the reason of a parked message starts if it is this tick of this timer.
-#[doc(hidden)]
 pub fn reason_prefix(name: &str, due_ms: u64) -> String {
     format!("timer {name}, due {}: ", crate::units::instant_text(due_ms))
 }
 
 /// Checks the name of a timer or a handler.
-#[doc(hidden)]
 pub fn check_name(name: &str) -> Result<(), WireError> {
     if crate::schema::is_name(name) {
         return Ok(());

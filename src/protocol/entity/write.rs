@@ -171,7 +171,6 @@ pub enum Change {
     /// Conditions, a change, messages and reservations together.
     Commit(Commit),
     /// A call, a worker's results, or an operator's decision on parked messages.
-    #[doc(hidden)]
     Inbox(Box<crate::inbox::InboxWrite>),
 }
 

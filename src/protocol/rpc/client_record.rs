@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::extension::ShardExtension;
 use crate::id::{NUMBERED, RequestId};
 
 /// Gives a program's requests their ids.
@@ -109,10 +108,6 @@ impl Numbered {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRecords {
     clients: BTreeMap<u64, ClientRecord>,
-    /// The shard's state from feature level 2 on. It is kept here because programs build metas and manifests from their released
-    /// fields, so those cannot gain one. [`ShardExtension::encode_after`] serializes it.
-    #[serde(skip)]
-    pub extension: ShardExtension,
 }
 
 /// What is known of one client.

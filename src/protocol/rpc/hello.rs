@@ -13,24 +13,38 @@ pub const PROTOCOL_NEWEST: u32 = 4;
 /// The highest [feature level](crate::level) that this build supports.
 pub const FEATURE_LEVEL: u32 = crate::level::NEWEST;
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// The protocol version of a connection whose other end has these versions, this highest feature level and this program.
 ///
 /// # Errors
 /// If one end is more than a release older than the other. The error names the upgrade step.
 pub fn negotiate((oldest, newest): (u32, u32), level: u32, software: &str) -> Result<u32, WireError> {
-    let own = env!("CARGO_PKG_VERSION");
-    let text = if newest < PROTOCOL_OLDEST || level < crate::level::SERVED {
-        format!(
-            "{software} is too old for isx {own}, which talks to release 0.3.0 and newer: install a newer isxctl, and rebuild Rust \
-             programs with a newer isx-client. To upgrade an older cluster, stop all its nodes and start them with isxd {own}, \
-             or upgrade to 0.3.0 first"
-        )
-    } else if oldest > PROTOCOL_NEWEST {
-        format!("{software} is too new for isx {own}: upgrade one release at a time")
-    } else {
-        return Ok(newest.min(PROTOCOL_NEWEST));
-    };
-    Err(WireError::new(Code::ProtocolVersion, text))
+    if newest < PROTOCOL_OLDEST || level < crate::level::SERVED {
+        return Err(too_old(software));
+    }
+    if oldest > PROTOCOL_NEWEST {
+        let text = format!("{software} is too new for isx {VERSION}: upgrade one release at a time");
+        return Err(WireError::new(Code::ProtocolVersion, text));
+    }
+    Ok(newest.min(PROTOCOL_NEWEST))
+}
+
+/// A node's refusal of a hello, for the caller's user. Releases up to 0.3.0 only list their versions, so this adds the upgrade step.
+pub fn explain_refusal(error: WireError) -> WireError {
+    match error.code == Code::ProtocolVersion && error.text.starts_with("you speak versions") {
+        true => too_old("the node"),
+        false => error,
+    }
+}
+
+fn too_old(software: &str) -> WireError {
+    let text = format!(
+        "{software} is too old for isx {VERSION}, which talks to release 0.3.0 and newer: install a newer isxctl, and rebuild Rust \
+         programs with a newer isx-client. To upgrade an older cluster, stop all its nodes and start them with isxd {VERSION}, \
+         or upgrade to 0.3.0 first"
+    );
+    WireError::new(Code::ProtocolVersion, text)
 }
 
 /// What the dialling side says first.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::client_record::ClientRecords;
+use crate::extension::ShardExtension;
 use crate::id::{Epoch, KeyHash, NodeId, ReplicaId, ShardId};
 use crate::journal::Stamp;
 use crate::key::KeyRange;
@@ -434,6 +435,9 @@ pub struct SnapshotManifest {
     pub schema: Bundle,
     /// Its place in history, see `protocol::change`.
     pub history: u64,
+    /// The shard's level and other state since level 2. [`ShardExtension::encode_after`] writes it behind the other fields.
+    #[serde(skip)]
+    pub extension: ShardExtension,
 }
 
 /// A row of a snapshot: key and value as the state file holds them.

@@ -7,7 +7,6 @@ use super::{Accept, FIELDS_MAX, Schema, Taken};
 use crate::activity::Body;
 use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::json;
-use crate::legacy;
 
 /// What becomes of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,14 +105,13 @@ impl Schema {
     }
 
     fn accepts_of(&self, what: &Taken, service: &str) -> Vec<&Accept> {
-        let fits =
-            |accept: &&Accept| accept.kind() == what && accept.from.as_deref().is_none_or(|from| from == service);
+        let fits = |accept: &&Accept| accept.what == *what && accept.from.as_deref().is_none_or(|from| from == service);
         self.accepts.iter().filter(fits).collect()
     }
 
     fn merge(&self, patch: &Bytes, before: &Document) -> Verdict {
-        // The legacy rules respell the values only if the patch is nested.
-        if legacy::is_active()
+        // Level 0 respells the values only if the patch is nested.
+        if !self.level.keeps_spelling()
             && let Ok(patch) = Document::parse(patch)
             && !patch.fields().any(|(_, value)| value.starts_with('{'))
         {
@@ -121,7 +119,7 @@ impl Schema {
             patch.fields().for_each(|(name, value)| set(&mut after, name, value));
             return self.judged(after, Some(before));
         }
-        let merged = json::merge_patch(&before.encode(), patch);
+        let merged = json::merge_patch_at(&before.encode_at(self.level), patch, self.level);
         let judged = merged.as_deref().map_err(Clone::clone).and_then(Document::parse);
         judged.map_or_else(Verdict::Refused, |after| self.judged(after, Some(before)))
     }
@@ -162,7 +160,8 @@ impl Schema {
             }
         }
         let Some(procedure) = accept
-            .procedure()
+            .procedure
+            .as_ref()
             .filter(|_| after.encoded_len() <= 2 * DOCUMENT_BYTES_MAX)
         else {
             return self.judged(after, Some(before));
@@ -175,7 +174,7 @@ impl Schema {
     /// What a changed document comes to. One that is as it was changes nothing, so that no action follows from it.
     fn judged(&self, after: Document, before: Option<&Document>) -> Verdict {
         let length = after.encoded_len();
-        if legacy::exceeds(length, DOCUMENT_BYTES_MAX + 4 * FIELDS_MAX) {
+        if self.level.exceeds(length, DOCUMENT_BYTES_MAX + 4 * FIELDS_MAX) {
             // One parameter may have been copied into many fields.
             return Verdict::Refused(format!("the document would have about {length} bytes"));
         }
@@ -186,7 +185,7 @@ impl Schema {
         if before.is_some_and(|before| before.is_same(&after)) {
             return Verdict::Nothing;
         }
-        let (bytes, limit) = (after.encode(), self.limits.document_bytes);
+        let (bytes, limit) = (after.encode_at(self.level), self.limits.document_bytes);
         if bytes.len() > limit {
             return Verdict::Refused(format!(
                 "the document would have {} bytes, more than {limit}",

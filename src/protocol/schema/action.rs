@@ -7,7 +7,7 @@ use super::document::{self, Document, Raw};
 use super::{Action, BODIES_BYTES_MAX, ChangeKind, ChildRelation, Does, OnDelete, SENDS_MAX, Schema, When, number};
 use crate::activity::Body;
 use crate::codec::DOCUMENT_BYTES_MAX;
-use crate::legacy;
+use crate::released::ApplyLevel;
 
 /// Something to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,12 +56,6 @@ impl When {
             }
         }
         self.holds_value(now)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `Schema::triggered`")]
-    pub fn holds(&self, change: &Transition) -> bool {
-        self.holds_cached(change, &mut BTreeMap::new())
     }
 
     /// Whether a document fulfils it, as far as it speaks of one.
@@ -148,7 +142,7 @@ impl Schema {
 impl Does {
     /// The message; `field` is the one in which the receiver names the sender, if it is the sender's child. `Err`: how long it
     /// would be, where that is too long: the same field may be copied under many names.
-    fn body(&self, field: &str, document: Option<&Document>) -> Result<Body, usize> {
+    fn body(&self, field: &str, document: Option<&Document>, level: ApplyLevel) -> Result<Body, usize> {
         let object = |constants: &[(String, Raw)], copied: &[(String, String)]| {
             let mut object = Document::empty();
             for (name, value) in constants {
@@ -159,7 +153,7 @@ impl Does {
                 object.set(name, value);
             }
             match object.encoded_len() {
-                length if legacy::exceeds(length, DOCUMENT_BYTES_MAX) => Err(length),
+                length if level.exceeds(length, DOCUMENT_BYTES_MAX) => Err(length),
                 _ => Ok(object.encode()),
             }
         };
@@ -223,14 +217,14 @@ impl Ruleset {
         let mut bytes = 0;
         for action in schema.triggered(change) {
             let mut body_for = |field: &str| {
-                let body = action.does.body(field, document);
+                let body = action.does.body(field, document, schema.level);
                 bytes += body.as_ref().map_or_else(|&length| length, Body::size);
                 let too_large = |bytes| Hindrance::TooLarge {
                     action: action.name.clone(),
                     bytes,
                 };
                 match body {
-                    Ok(body) if !legacy::exceeds(bytes, BODIES_BYTES_MAX) => Ok(Arc::new(body)),
+                    Ok(body) if !schema.level.exceeds(bytes, BODIES_BYTES_MAX) => Ok(Arc::new(body)),
                     _ => Err(too_large(bytes)),
                 }
             };
@@ -255,7 +249,7 @@ impl Ruleset {
                     }
                 }
             }
-            if legacy::exceeds(sends.len(), SENDS_MAX) {
+            if schema.level.exceeds(sends.len(), SENDS_MAX) {
                 return Ok(Ok(sends));
             }
         }
@@ -276,7 +270,7 @@ impl Ruleset {
                     key,
                     body: body.clone(),
                 }));
-                if legacy::exceeds(sends.len(), SENDS_MAX) {
+                if schema.level.exceeds(sends.len(), SENDS_MAX) {
                     return Ok(Ok(sends));
                 }
             }
@@ -296,7 +290,9 @@ impl Ruleset {
         };
         let mut bytes = 0;
         let body_of = |action: &Action| {
-            let body = action.does.body(self.back_field(relation), Some(parent))?;
+            let body = action
+                .does
+                .body(self.back_field(relation), Some(parent), self.own.schema.level)?;
             bytes += body.size();
             if bytes > BODIES_BYTES_MAX { Err(bytes) } else { Ok(body) }
         };

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parse::SchemaError;
 use super::{Schema, Versioned};
-use crate::legacy;
+use crate::released::ApplyLevel;
 
 /// A schema as it is kept and sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +24,14 @@ pub struct SchemaText {
 impl SchemaText {
     /// Parses a schema that a cluster has stored. Unlike [`Schema::parse`], it accepts everything that an earlier release accepted.
     pub fn parse(&self) -> Result<Schema, SchemaError> {
-        Schema::parse(&self.text).or_else(|error| {
-            let mut schema = legacy::scope(true, || Schema::parse(&self.text)).map_err(|_| error)?;
+        self.parse_at(ApplyLevel::CURRENT)
+    }
+
+    fn parse_at(&self, level: ApplyLevel) -> Result<Schema, SchemaError> {
+        Schema::parse_at(&self.text, level).or_else(|error| {
+            let mut schema = Schema::parse_at(&self.text, ApplyLevel::BE0E491).map_err(|_| error)?;
             schema.fields.sort_by(|one, other| one.name.cmp(&other.name));
-            Ok(schema)
+            Ok(Schema { level, ..schema })
         })
     }
 }
@@ -76,6 +80,13 @@ pub struct Ruleset {
     pub related: BTreeMap<String, Arc<Schema>>,
 }
 
+impl Ruleset {
+    /// The level for which it was read.
+    pub fn level(&self) -> ApplyLevel {
+        self.own.schema.level
+    }
+}
+
 impl Bundle {
     /// What `service` needs of all schemas; `None` where it has none itself.
     pub fn of(service: &str, all: &BTreeMap<String, SchemaText>) -> Option<Self> {
@@ -89,9 +100,14 @@ impl Bundle {
 
     /// Reads the texts.
     pub fn read(&self) -> Result<Ruleset, SchemaError> {
+        self.read_at(ApplyLevel::CURRENT)
+    }
+
+    /// The same, for changes that are judged by the rules of `level`.
+    pub fn read_at(&self, level: ApplyLevel) -> Result<Ruleset, SchemaError> {
         let mut read = Vec::new();
         for text in &self.texts {
-            let schema = text.parse().map_err(|mut error| {
+            let schema = text.parse_at(level).map_err(|mut error| {
                 for problem in &mut error.problems {
                     *problem = format!("schema of {}, version {}: {problem}", text.service, text.version);
                 }
@@ -125,5 +141,27 @@ impl Bundle {
             .iter()
             .map(|text| text.text.len() + text.service.len() + 32)
             .sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_schema_is_readable_although_a_new_one_is_refused() {
+        let indexes = (0..65).map(|n| format!("fields.f{n} = {{ type = 'string', index = true }}"));
+        let infinite = "fields.f0 = { type = 'number', default = inf }".to_owned();
+        for fields in [Vec::from_iter(indexes).join("\n"), infinite] {
+            let stored = SchemaText {
+                service: "item".to_owned(),
+                version: 1,
+                revision: 1,
+                text: format!("service = 'item'\nparent_relation.box.service = 'box'\n{fields}"),
+            };
+            assert!(Schema::parse(&stored.text).is_err());
+            let schema = stored.parse().unwrap();
+            assert!(schema.field("box").is_some() && schema.field("f0").is_some());
+        }
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use super::{CHILDREN_PER_UPDATE_MAX, ChangeKind, Does, FieldType, PARTS_MAX, Schema, When, number, validate};
 use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::key::check_service;
-use crate::legacy;
 
 /// What must hold between the parts of one schema.
 pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
@@ -34,7 +33,7 @@ pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
         check_bounds(&place, &field.kind, &mut say);
     }
     let indexes = schema.indexes().count();
-    if legacy::exceeds(indexes, PARTS_MAX) {
+    if schema.level.exceeds(indexes, PARTS_MAX) {
         let text = format!(
             "{indexes} fields have `index = true`; at most {PARTS_MAX} may, each index is a service of its own"
         );

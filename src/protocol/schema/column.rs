@@ -13,9 +13,9 @@ use std::fmt;
 use super::document::{self, Document};
 use super::index::{self, VALUE_BYTES_MAX};
 use super::{Field, FieldType};
-use crate::level;
 use crate::path::{Path, descend};
 use crate::predicate;
+use crate::released::ApplyLevel;
 
 /// Most fields of an index or a sort order.
 pub const COLUMNS_MAX: usize = 4;
@@ -139,13 +139,18 @@ impl Field {
         }]
     }
 
-    /// The values of a document's entries in this field's index, on a shard of this feature level.
-    pub fn entry_values(&self, document: &Document<'_>, level: u32) -> BTreeSet<String> {
+    /// The values of a document's entries in this field's index.
+    pub fn entry_values(&self, document: &Document<'_>) -> BTreeSet<String> {
+        self.entry_values_at(document, ApplyLevel::CURRENT)
+    }
+
+    /// The same by the rules of `level`.
+    pub fn entry_values_at(&self, document: &Document<'_>, level: ApplyLevel) -> BTreeSet<String> {
         let values = match &self.kind {
             FieldType::Index(columns) => compound_values(columns, document),
             FieldType::List { items, .. } => list_items(document.field(&self.name))
                 .map(|list| list.iter().filter_map(|item| encode(items, item)).collect()),
-            FieldType::Timestamp if level >= level::QUERIES => {
+            FieldType::Timestamp if level.indexes_instants() => {
                 let instant = document.field(&self.name).and_then(|json| encode(&self.kind, json));
                 return self.indexed(document).into_iter().chain(instant).collect();
             }
@@ -198,11 +203,6 @@ fn encode_instant(text: &str) -> Option<String> {
 pub(crate) fn stored(value: &str) -> &str {
     let value = &value[..value.floor_char_boundary(VALUE_BYTES_MAX)];
     value.strip_suffix(['!', '~']).unwrap_or(value)
-}
-
-/// Whether this names an index entry that starts with an instant.
-pub fn is_instant_entry(service: &str, key: &str) -> bool {
-    key.starts_with(INSTANT) && index::parts(service).is_some()
 }
 
 /// The entry that accompanies this one, if this one holds a timestamp as written.

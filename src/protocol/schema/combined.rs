@@ -10,7 +10,6 @@ use super::validate::Violation;
 use super::{CHILDREN_BYTES_MAX, ChildRelation, PROBLEMS_MAX};
 use crate::id::RequestId;
 use crate::key::check_entity_key;
-use crate::legacy;
 
 /// What a combined object says of one child.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +63,7 @@ impl Ruleset {
                 match self.child(relation, &path, item, parent_key, child_id(id, nth, at)) {
                     Ok(child) => {
                         bytes += child.key.len() + child.document.len();
-                        if legacy::exceeds(bytes, CHILDREN_BYTES_MAX) {
+                        if self.own.schema.level.exceeds(bytes, CHILDREN_BYTES_MAX) {
                             let text = format!(
                                 "the children come to {bytes} bytes, with defaults filled in; at most {CHILDREN_BYTES_MAX} are allowed"
                             );
@@ -127,7 +126,7 @@ impl Ruleset {
             }
             document = schema.validate_at(path, document)?;
         }
-        let document = document.encode();
+        let document = document.encode_at(self.own.schema.level);
         let limit = self
             .related
             .get(&relation.service)

@@ -62,10 +62,10 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
             .then_some("puts, patches, deletes and commits are refused");
         say("direct_writes".into(), new.allows_direct_writes().to_string(), why);
     }
-    if old.dropped_refusals() != new.dropped_refusals() {
-        say("drop_refused".into(), format!("{:?}", new.dropped_refusals()), None);
+    if old.drop_refused != new.drop_refused {
+        say("drop_refused".into(), format!("{:?}", new.drop_refused), None);
     }
-    if !old.declarative_accepts().eq(new.declarative_accepts()) {
+    if old.accepts != new.accepts {
         say("accept".into(), "other messages or conditions".into(), None);
     }
     for pool in old.pools.iter().filter(|pool| !new.pools.contains(pool)) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::number;
 use crate::json::DEPTH_MAX;
-use crate::legacy;
+use crate::released::ApplyLevel;
 pub use crate::scan::kind_of;
 use crate::scan::{self, Next, ObjectWriter, Scanner, Tree};
 
@@ -31,11 +31,6 @@ impl Raw {
     /// A text as a JSON string.
     pub fn text(text: &str) -> Self {
         Self(serde_json::to_string(text).expect("strings can be written").into())
-    }
-
-    /// The text of a JSON string.
-    pub fn as_text(&self) -> Option<Cow<'_, str>> {
-        text(&self.0)
     }
 }
 
@@ -246,9 +241,14 @@ impl<'a> Document<'a> {
 
     /// As text again.
     pub fn encode(&self) -> Bytes {
+        self.encode_at(ApplyLevel::CURRENT)
+    }
+
+    /// The same by the rules of `level`.
+    pub fn encode_at(&self, level: ApplyLevel) -> Bytes {
         let mut out = Vec::with_capacity(self.encoded_len());
         let mut object = ObjectWriter::begin(&mut out);
-        let keeps_spelling = !legacy::is_active();
+        let keeps_spelling = level.keeps_spelling();
         for field in &self.fields {
             let value = match field.before {
                 (comma, lead) if !lead.is_empty() && keeps_spelling => object.kept(comma, lead),

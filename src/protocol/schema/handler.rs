@@ -1,6 +1,6 @@
 //! A schema's `[handler.NAME]` and `[timer.NAME]` tables.
 use super::validate::{check_value, tell};
-use super::{Document, FieldType, Schema, Taken};
+use super::{Document, FieldType, Schema};
 use crate::timer::{Schedule, Timer};
 use crate::units::parse_instant;
 
@@ -36,14 +36,7 @@ pub struct Handler {
     pub is_stateless: bool,
     /// Makes it a callback, which takes nothing but these events.
     pub trigger: Option<Trigger>,
-    /// The schema's `direct_writes`.
-    pub(super) direct_writes: bool,
-    /// The schema's `[workflow]`, if this handler stands for it.
-    pub(super) workflow: Option<super::workflow::Workflow>,
 }
-
-// A type has no floating-point number: its bounds are texts.
-impl Eq for Handler {}
 
 /// The event that a callback takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,8 +78,6 @@ impl Handler {
             refuses_after_attempts: false,
             is_stateless: false,
             trigger: None,
-            direct_writes: true,
-            workflow: None,
         }
     }
 
@@ -151,10 +142,7 @@ impl TimerRule {
 impl Schema {
     /// Its handlers, by name.
     pub fn handlers(&self) -> impl Iterator<Item = &Handler> {
-        self.accepts.iter().filter_map(|accept| match &accept.what {
-            Taken::Handler(handler) => Some(&**handler),
-            _ => None,
-        })
+        self.handlers.iter()
     }
 
     /// The handler of this name.
@@ -177,34 +165,17 @@ impl Schema {
 
     /// Its timers, by name.
     pub fn timers(&self) -> impl Iterator<Item = &TimerRule> {
-        self.accepts.iter().filter_map(|accept| match &accept.what {
-            Taken::Timer(rule) => Some(&**rule),
-            _ => None,
-        })
+        self.timers.iter()
     }
 
     /// Its `[[accept]]` and `[[compensation]]` tables.
     pub fn declarative_accepts(&self) -> impl Iterator<Item = &super::Accept> {
-        self.accepts.iter().filter(|accept| {
-            !matches!(
-                accept.what,
-                Taken::Handler(_) | Taken::Timer(_) | Taken::DroppedRefusals(_)
-            )
-        })
-    }
-
-    /// The patterns of `drop_refused`: `SERVICE.ACTION`, `SERVICE.*` or `*`.
-    pub fn dropped_refusals(&self) -> &[String] {
-        let found = self.accepts.iter().find_map(|accept| match &accept.what {
-            Taken::DroppedRefusals(patterns) => Some(&patterns[..]),
-            _ => None,
-        });
-        found.unwrap_or_default()
+        self.accepts.iter()
     }
 
     /// Whether `drop_refused` covers a message with this action to an entity of `service`.
     pub fn drops_refused(&self, service: &str, action: &str) -> bool {
-        self.dropped_refusals().iter().any(|pattern| {
+        self.drop_refused.iter().any(|pattern| {
             let (to, name) = pattern.split_once('.').unwrap_or((service, "*"));
             to == service && (name == action || name == "*")
         })
@@ -212,7 +183,7 @@ impl Schema {
 
     /// Whether clients may change entities without a handler.
     pub fn allows_direct_writes(&self) -> bool {
-        self.handlers().all(|handler| handler.direct_writes)
+        self.direct_writes
     }
 
     /// The first handler or compensation that is valid only while `service` has a schema.
@@ -238,7 +209,7 @@ impl Schema {
             .accepts
             .iter()
             .filter(|accept| accept.from.as_ref() == Some(service));
-        match own.any(|accept| Some(accept.kind()) == kind.as_ref()) {
+        match own.any(|accept| Some(&accept.what) == kind.as_ref()) {
             true => Ok(()),
             false => Err(format!(
                 "`{action}` is neither a handler of {service} nor an [[accept]] with `from = \"{service}\"`"

@@ -1,4 +1,5 @@
 //! The document of an index entry, with the fields that its index includes: `{"version":7,"updatedMs":9,"fields":{"name":"Spring"}}`.
+#![allow(missing_docs, reason = "many items are public only for isx's other crates")]
 use bytes::Bytes;
 
 use super::{Document, Field, FieldType};
@@ -20,7 +21,6 @@ impl Field {
     }
 
     /// The document's fields as its entries in this index hold them.
-    #[doc(hidden)]
     pub fn entry_fields(&self, document: &Document<'_>) -> Option<Bytes> {
         self.included().next()?;
         let part = project(self.included(), document);

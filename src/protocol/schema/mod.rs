@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::released::ApplyLevel;
+
 pub mod accept;
 pub mod action;
 pub mod bundle;
@@ -32,7 +34,6 @@ pub mod combined;
 pub mod diff;
 pub mod document;
 pub mod handler;
-#[doc(hidden)]
 pub mod included;
 pub mod index;
 pub mod number;
@@ -43,7 +44,6 @@ pub mod rebuild;
 mod source;
 pub mod validate;
 pub mod wanted;
-#[doc(hidden)]
 pub mod workflow;
 
 pub(crate) use coherent::is_name;
@@ -91,10 +91,22 @@ pub struct Schema {
     pub actions: Vec<Action>,
     /// What is taken when something arrives.
     pub accepts: Vec<Accept>,
+    /// Its `[handler.NAME]` tables by name, or the one handler through which workers take a workflow's runs.
+    pub handlers: Vec<handler::Handler>,
+    /// Its `[timer.NAME]` tables, by name.
+    pub timers: Vec<handler::TimerRule>,
+    /// Makes each entity a run.
+    pub workflow: Option<workflow::Workflow>,
+    /// Whether clients may change entities without a handler.
+    pub direct_writes: bool,
+    /// Patterns of refused messages that are not parked: `SERVICE.ACTION`, `SERVICE.*` or `*`.
+    pub drop_refused: Vec<String>,
     /// Integer fields that others may reserve amounts of.
     pub pools: Vec<Pool>,
     /// Bounds.
     pub limits: Limits,
+    /// The level by which it judges changes. Only [`bundle::Bundle::read_at`] chooses an old one.
+    level: ApplyLevel,
 }
 
 /// One field of a document.
@@ -295,6 +307,8 @@ pub struct When {
 pub struct Accept {
     /// What kind.
     pub what: Taken,
+    /// Its `if`, `ops` and `reset`.
+    procedure: Option<procedure::Procedure>,
     /// The sender's service; `None`: only from its present parent.
     pub from: Option<String>,
     /// Refused while this holds.
@@ -320,16 +334,8 @@ pub enum Taken {
     Detach,
     /// A named action.
     Call(String),
-    /// One of the kinds above, with `if` or `ops`: see [`Accept::kind`].
-    Procedure(Box<procedure::Procedure>),
-    /// The refusal of a call that this entity sent.
-    Compensation(Box<procedure::Procedure>),
-    /// A `[handler.NAME]`.
-    Handler(Box<handler::Handler>),
-    /// A `[timer.NAME]`.
-    Timer(Box<handler::TimerRule>),
-    /// The patterns of `drop_refused`.
-    DroppedRefusals(Vec<String>),
+    /// The refusal of a call of this name that the entity sent.
+    Compensation(String),
 }
 
 /// A field that others may reserve amounts of.
@@ -373,7 +379,7 @@ impl Schema {
     /// Where the field of this name is in `fields`.
     fn field_place(&self, name: &str) -> Option<usize> {
         document::steps::count(8);
-        if crate::legacy::is_active() {
+        if !self.level.sorts_fields() {
             return self.fields.iter().position(|field| field.name == name);
         }
         let place = self.fields.binary_search_by(|field| field.name.as_str().cmp(name)).ok();

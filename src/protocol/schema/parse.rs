@@ -9,7 +9,7 @@ use super::{
     When,
 };
 use crate::codec::DOCUMENT_BYTES_MAX;
-use crate::legacy;
+use crate::released::ApplyLevel;
 use crate::units::parse_size;
 
 mod handlers;
@@ -34,6 +34,10 @@ impl std::error::Error for SchemaError {}
 impl Schema {
     /// Reads and checks a schema's text.
     pub fn parse(text: &str) -> Result<Self, SchemaError> {
+        Self::parse_at(text, ApplyLevel::CURRENT)
+    }
+
+    pub(super) fn parse_at(text: &str, level: ApplyLevel) -> Result<Self, SchemaError> {
         let fail = |problem: String| SchemaError {
             problems: vec![problem],
         };
@@ -44,7 +48,7 @@ impl Schema {
             );
             return Err(fail(long));
         }
-        let table = source::read(text).map_err(|(at, problem)| {
+        let table = source::read(text, level).map_err(|(at, problem)| {
             let before = &text.as_bytes()[..at.min(text.len())];
             let line = before.iter().filter(|&&byte| byte == b'\n').count() + 1;
             fail(format!("line {line}: {problem}"))
@@ -57,7 +61,7 @@ impl Schema {
             )));
         }
         let mut problems = Vec::new();
-        let schema = read_schema(table, &mut problems);
+        let schema = read_schema(table, level, &mut problems);
         check(&schema, &mut problems);
         if problems.is_empty() {
             return Ok(schema);
@@ -238,7 +242,7 @@ impl Reader<'_> {
     }
 }
 
-fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
+fn read_schema(table: Table, level: ApplyLevel, problems: &mut Vec<String>) -> Schema {
     let mut top = Reader {
         path: String::new(),
         table,
@@ -292,7 +296,7 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
         }
     }
     // `Schema::field` looks them up by name.
-    if !legacy::is_active() {
+    if level.sorts_fields() {
         fields.sort_by(|one, other| one.name.cmp(&other.name));
     }
     let aggregates = top.named("aggregate", |name, inner| {
@@ -310,13 +314,16 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
     let actions = top.listed("action", read_action);
     let mut accepts = top.listed("accept", read_accept);
     accepts.extend(top.listed("compensation", procedure::read_compensation));
-    accepts.extend(handlers::read(&mut top, workflow));
+    let (handlers, direct_writes) = handlers::read(&mut top, workflow.is_some());
+    let timers = top.named("timer", handlers::read_timer);
+    let drop_refused = handlers::read_drop_refused(&mut top);
     let pools = top.named("pool", |field, _| Pool { field });
     let limits = top.one("limits", |inner| Limits {
         document_bytes: inner.size("document_bytes").unwrap_or(DOCUMENT_BYTES_MAX as u64) as usize,
         children_per_update: inner.count("children_per_update").unwrap_or(CHILDREN_PER_UPDATE as u64) as usize,
     });
     let mut schema = Schema {
+        level,
         service,
         fields,
         children,
@@ -324,6 +331,11 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
         aggregates,
         actions,
         accepts,
+        handlers,
+        timers,
+        workflow,
+        direct_writes,
+        drop_refused,
         pools,
         limits: limits.unwrap_or(Limits {
             document_bytes: DOCUMENT_BYTES_MAX,
@@ -530,7 +542,8 @@ fn read_accept(inner: &mut Reader) -> Accept {
         inner.problem("set", "only a `call` says what it sets; the others bring it along");
     }
     Accept {
-        what: procedure::read_procedure(what, inner),
+        what,
+        procedure: procedure::read_procedure(inner),
         from: inner.text("from"),
         refuse_when,
         reason,

@@ -1,16 +1,13 @@
 //! The conditions and operations of an `[[accept]]` or a `[[compensation]]`.
 use bytes::Bytes;
 
-use super::{Accept, ChangeKind, Document, FieldType, Schema, Taken};
+use super::{Accept, Document, FieldType, Schema, Taken};
 use crate::commit::{Edit, EditOp, Editor};
-use crate::level;
 use crate::predicate::Predicate;
 
 /// Conditions and operations whose operands can be the parameters of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Procedure {
-    /// The kind of message.
-    pub(super) what: Taken,
     /// Each with the parameter that replaces its value. A path that starts with `$` reads a parameter too.
     pub(super) conditions: Vec<(Predicate, Option<String>)>,
     pub(super) edits: Vec<(Edit, Option<String>)>,
@@ -26,74 +23,35 @@ impl Accept {
             .copy
             .iter()
             .map(|(field, parameter)| (field.as_str(), parameter.as_str()));
-        let edits = self.procedure().into_iter().flat_map(|procedure| &procedure.edits);
+        let edits = self.procedure.iter().flat_map(|procedure| &procedure.edits);
         let edits = edits.filter_map(|(edit, parameter)| Some((edit.path.root().0, parameter.as_deref()?)));
         copies.chain(edits).filter(move |_| applies)
     }
 
-    /// The kind of message that it accepts, whether or not it has a [`Procedure`].
-    pub fn kind(&self) -> &Taken {
-        match &self.what {
-            Taken::Procedure(procedure) => &procedure.what,
-            other => other,
-        }
-    }
-
     /// The name of the call that it accepts.
     pub fn call_name(&self) -> Option<&str> {
-        match self.kind() {
-            Taken::Call(name) => Some(name),
-            _ => None,
-        }
-    }
-
-    pub(super) fn procedure(&self) -> Option<&Procedure> {
         match &self.what {
-            Taken::Procedure(procedure) | Taken::Compensation(procedure) => Some(procedure),
+            Taken::Call(name) => Some(name),
             _ => None,
         }
     }
 
     /// The top-level fields that its operations change.
     pub(super) fn edited(&self) -> impl Iterator<Item = &str> {
-        let edits = self.procedure().into_iter().flat_map(|procedure| &procedure.edits);
+        let edits = self.procedure.iter().flat_map(|procedure| &procedure.edits);
         edits.map(|(edit, _)| edit.path.root().0)
     }
 
     /// The name of the call whose refusal it compensates.
     pub(super) fn compensated(&self) -> Option<&str> {
-        match (&self.what, &self.procedure()?.what) {
-            (Taken::Compensation(_), Taken::Call(name)) => Some(name),
+        match &self.what {
+            Taken::Compensation(name) => Some(name),
             _ => None,
         }
     }
 }
 
 impl Schema {
-    /// The feature level that a cluster needs for this schema.
-    pub fn level(&self) -> u32 {
-        let has_procedures = self.accepts.iter().any(|accept| accept.procedure().is_some());
-        let acts_on_attach = self
-            .actions
-            .iter()
-            .any(|action| action.on.contains(&ChangeKind::Attach));
-        let own = if self.workflow().is_some() {
-            level::WORKFLOWS
-        } else if self
-            .handlers()
-            .any(|handler| handler.is_stateless || handler.refuses_after_attempts)
-        {
-            level::CALL_CONTROL
-        } else if self.handlers().next().is_some() || self.timers().next().is_some() {
-            level::HANDLERS
-        } else if has_procedures || acts_on_attach {
-            level::COMMITS
-        } else {
-            level::BASE
-        };
-        self.fields.iter().map(super::Field::level).fold(own, u32::max)
-    }
-
     /// The parameters of an accepted call: name, type where a field implies one, and whether the caller must give it. The bounds of
     /// the type apply to the field, not to the parameter.
     pub fn parameters(&self, accept: &Accept) -> Vec<(String, Option<&FieldType>, bool)> {
@@ -108,7 +66,7 @@ impl Schema {
         for (field, name) in &accept.copy {
             add(Some(name), self.field(field).map(|field| &field.kind), false);
         }
-        if let Some(procedure) = accept.procedure() {
+        if let Some(procedure) = &accept.procedure {
             for (edit, name) in &procedure.edits {
                 add(
                     name.as_deref(),
@@ -133,7 +91,11 @@ impl Schema {
         let fits = |accept: &&Accept| {
             accept.call_name() == Some(call) && accept.from.as_deref().is_none_or(|from| from == service)
         };
-        let procedure = self.accepts.iter().find(fits).and_then(Accept::procedure);
+        let procedure = self
+            .accepts
+            .iter()
+            .find(fits)
+            .and_then(|accept| accept.procedure.as_ref());
         procedure.map_or(&[], |procedure| &procedure.resets)
     }
 
@@ -150,7 +112,7 @@ impl Schema {
         params: &Document<'_>,
         before: Option<&Document<'_>>,
     ) -> Option<String> {
-        let conditions = &accept.procedure()?.conditions;
+        let conditions = &accept.procedure.as_ref()?.conditions;
         let mut named = Document::empty();
         params
             .fields()
@@ -190,8 +152,8 @@ impl Schema {
 
     /// Reports the conditions and operations of `accept` that could never work.
     pub(super) fn check_procedure(&self, accept: &Accept, place: &str, say: &mut impl FnMut(String, String)) {
-        let Some(procedure) = accept.procedure() else { return };
-        if !matches!(procedure.what, Taken::Call(_))
+        let Some(procedure) = &accept.procedure else { return };
+        if !matches!(accept.what, Taken::Call(_) | Taken::Compensation(_))
             && (!procedure.edits.is_empty() || !self.parameters(accept).is_empty())
         {
             say(
@@ -200,7 +162,7 @@ impl Schema {
             );
         }
         for name in &procedure.resets {
-            if !matches!(procedure.what, Taken::Call(_)) {
+            if !matches!(accept.what, Taken::Call(_) | Taken::Compensation(_)) {
                 say(format!("{place}.reset"), "only a `call` can reset a pool".to_owned());
             } else if !self.pools.iter().any(|pool| pool.field == *name) {
                 say(format!("{place}.reset"), format!("there is no pool `{name}`"));

@@ -3,6 +3,7 @@
 //! Entities of a *source* service maintain rows of a *target* service by messages: the entries of an index, or the links and
 //! aggregates of their parents. A rebuild makes four [passes](Pass). It changes the target only through writes of the source
 //! entities, which judge by their current documents. So a late or repeated step is harmless.
+#![allow(missing_docs, reason = "many items are public only for isx's other crates")]
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +105,6 @@ pub struct IndexState {
 }
 
 /// One walk over the shards of a service.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Pass {
     /// Waits until the source has the schema, and until the messages from earlier schemas have arrived.
@@ -119,7 +119,6 @@ pub enum Pass {
 }
 
 /// How far a rebuild is.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor {
     pub pass: Pass,
@@ -128,7 +127,6 @@ pub struct Cursor {
 }
 
 /// What remains to be done for one entity.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildTask {
     pub entity: Position,
@@ -137,7 +135,6 @@ pub struct RebuildTask {
     pub kind: TaskKind,
 }
 
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskKind {
     /// Read: whether the message with this number has arrived.
@@ -153,7 +150,6 @@ pub enum TaskKind {
 }
 
 /// A bounded read for a rebuild.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildStep {
     /// An index's name, or a [`links_name`].

@@ -8,7 +8,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::Raw;
 use crate::json;
-use crate::legacy;
+use crate::released::ApplyLevel;
 
 /// A TOML table.
 pub(super) type Table = BTreeMap<String, Value>;
@@ -30,9 +30,9 @@ pub(super) enum Value {
 pub(super) type Unread = (usize, String);
 
 /// Reads a text.
-pub(super) fn read(text: &str) -> Result<Table, Unread> {
+pub(super) fn read(text: &str, level: ApplyLevel) -> Result<Table, Unread> {
     match DeTable::parse(text) {
-        Ok(table) => read_table(table.into_inner()),
+        Ok(table) => read_table(table.into_inner(), level),
         Err(error) => {
             let at = error.span().map_or(0, |span| span.start);
             Err((at, error.message().to_owned()))
@@ -40,12 +40,12 @@ pub(super) fn read(text: &str) -> Result<Table, Unread> {
     }
 }
 
-fn read_table(table: DeTable<'_>) -> Result<Table, Unread> {
-    let member = |(name, value): (Spanned<_>, _)| Ok((String::from(name.into_inner()), read_value(value)?));
+fn read_table(table: DeTable<'_>, level: ApplyLevel) -> Result<Table, Unread> {
+    let member = |(name, value): (Spanned<_>, _)| Ok((String::from(name.into_inner()), read_value(value, level)?));
     table.into_iter().map(member).collect()
 }
 
-fn read_value(value: Spanned<DeValue<'_>>) -> Result<Value, Unread> {
+fn read_value(value: Spanned<DeValue<'_>>, level: ApplyLevel) -> Result<Value, Unread> {
     let at = value.span().start;
     Ok(match value.into_inner() {
         DeValue::String(text) => Value::String(text.into_owned()),
@@ -58,7 +58,7 @@ fn read_value(value: Spanned<DeValue<'_>>) -> Result<Value, Unread> {
             let written = text.strip_prefix('+').unwrap_or(text);
             // TOML has infinity and NaN, documents have not.
             match json::value(written) {
-                _ if legacy::is_active()
+                _ if !level.keeps_spelling()
                     && let Ok(number) = written.parse::<f64>() =>
                 {
                     Value::Float(format!("{number:?}"))
@@ -69,8 +69,13 @@ fn read_value(value: Spanned<DeValue<'_>>) -> Result<Value, Unread> {
         }
         DeValue::Boolean(flag) => Value::Boolean(flag),
         DeValue::Datetime(time) => Value::Datetime(time.to_string()),
-        DeValue::Array(items) => Value::Array(items.into_iter().map(read_value).collect::<Result<_, _>>()?),
-        DeValue::Table(table) => Value::Table(read_table(table)?),
+        DeValue::Array(items) => Value::Array(
+            items
+                .into_iter()
+                .map(|item| read_value(item, level))
+                .collect::<Result<_, _>>()?,
+        ),
+        DeValue::Table(table) => Value::Table(read_table(table, level)?),
     })
 }
 
@@ -137,11 +142,12 @@ mod tests {
                 r#"{"a":"2020-01-01","b":[1.50,"x"]}"#,
             ),
         ] {
-            let read = read(&format!("x = {toml}")).unwrap_or_else(|error| panic!("{toml}: {error:?}"));
+            let read =
+                read(&format!("x = {toml}"), ApplyLevel::CURRENT).unwrap_or_else(|error| panic!("{toml}: {error:?}"));
             assert_eq!(read["x"].to_string(), json);
         }
         for no_json in ["inf", "-inf", "nan", "1e999", "9223372036854775808"] {
-            let error = read(&format!("a = 1\nx = {no_json}")).expect_err(no_json);
+            let error = read(&format!("a = 1\nx = {no_json}"), ApplyLevel::CURRENT).expect_err(no_json);
             assert_eq!(error.0, 10, "{error:?}");
         }
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::column::{INDEXED_ITEMS_MAX, list_items};
 use super::document::{self, Document, Raw};
 use super::{Field, FieldType, PROBLEMS_MAX, Schema, number};
-use crate::legacy;
+use crate::released::ApplyLevel;
 
 /// One thing that is wrong with a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,10 @@ impl Schema {
 
     /// As [`Schema::validate`], for an object that lies inside another at `path`.
     pub fn validate_at<'a>(&self, path: &str, mut document: Document<'a>) -> Result<Document<'a>, Vec<Violation>> {
-        let mut check = Check::default();
+        let mut check = Check {
+            level: self.level,
+            ..Check::default()
+        };
         let mut is_there = vec![false; self.fields.len()];
         for (name, value) in document.fields() {
             let place = Path::Member(&Path::Root(path), name);
@@ -163,6 +166,7 @@ impl fmt::Display for Path<'_> {
 /// What was found wrong so far, at most [`PROBLEMS_MAX`].
 #[derive(Default)]
 struct Check<'s> {
+    level: ApplyLevel,
     found: Vec<Violation>,
     /// The texts of each enumeration that was met, by its address: one that has thousands is searched for each item of a list.
     enums: BTreeMap<usize, BTreeSet<&'s str>>,
@@ -305,9 +309,10 @@ impl<'s> Check<'s> {
     }
 
     fn bounds(&mut self, path: &Path<'_>, value: &str, min: Option<&Raw>, max: Option<&Raw>) {
-        let shown = || match legacy::is_active() {
-            true => value.to_owned(),
-            false => short(value),
+        let is_trimmed = self.level.trims_refusals();
+        let shown = || match is_trimmed {
+            true => short(value),
+            false => value.to_owned(),
         };
         if let Some(min) = min.filter(|min| number::compare(value, &min.0).is_lt()) {
             self.say(path, format!("{} is below the minimum {min}", shown()));

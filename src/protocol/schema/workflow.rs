@@ -28,13 +28,11 @@ impl Workflow {
             .map_or(Ok(()), |found| Err(tell(&found)))
     }
 
-    /// The handler that stands for it in the schema.
-    pub(super) fn into_handler(self) -> Handler {
+    /// The handler through which workers take runs. Nothing can call it.
+    pub(super) fn handler() -> Handler {
         Handler {
             clients: false,
             from: Some(Vec::new()),
-            direct_writes: false,
-            workflow: Some(self),
             ..Handler::new(HANDLER)
         }
     }
@@ -71,7 +69,7 @@ impl Workflow {
 impl Schema {
     /// The settings of the workflow, if the service is one.
     pub fn workflow(&self) -> Option<&Workflow> {
-        self.handlers().next()?.workflow.as_ref()
+        self.workflow.as_ref()
     }
 }
 
@@ -102,7 +100,6 @@ mod tests {
     fn a_workflow_has_an_index_of_its_states_and_no_direct_writes() {
         let schema = Schema::parse("service = 'a'\n[workflow]\ninput.type = 'integer'").unwrap();
         assert!(schema.field("state").unwrap().index && !schema.allows_direct_writes());
-        assert_eq!(schema.level(), crate::level::WORKFLOWS);
         assert!(schema.workflow().unwrap().check_input("\"7\"").is_err());
     }
 }

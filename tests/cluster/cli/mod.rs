@@ -136,6 +136,6 @@ fn a_cluster_in_trouble() {
 }
 
 #[test]
-fn upgrades_and_the_features_of_level_2() {
+fn upgrades_chosen_ids_and_exact_totals() {
     check("upgrade.txt");
 }

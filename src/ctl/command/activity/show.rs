@@ -360,9 +360,6 @@ impl Direction {
 /// What a message brings, short enough for a line.
 pub(crate) fn brings(body: &Body) -> String {
     let text = match body {
-        Body::Put { document } => String::from_utf8_lossy(document).into_owned(),
-        Body::Merge { patch } => String::from_utf8_lossy(patch).into_owned(),
-        Body::Call { params, .. } => String::from_utf8_lossy(params).into_owned(),
         Body::Attach { relation, .. } | Body::Leave { relation } => relation.clone(),
         Body::Detach { field } => field.clone(),
         Body::Reserve {
@@ -380,10 +377,7 @@ pub(crate) fn brings(body: &Body) -> String {
             ..
         } => format!("msg {session}.{number}: {reason}"),
         Body::Cancelled { by } => format!("taken back by {by}"),
-        Body::Reply { reply, .. } => String::from_utf8_lossy(reply).into_owned(),
-        Body::Delete | Body::Settlement(_) | Body::Timer { .. } | Body::Ask { .. } | Body::Answer { .. } => {
-            String::new()
-        }
+        _ => String::from_utf8_lossy(&body.data().unwrap_or_default()).into_owned(),
     };
     let mut short: String = text.chars().take(BRINGS_CHARS_MAX).collect();
     if short.len() < text.len() {

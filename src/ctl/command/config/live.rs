@@ -96,7 +96,7 @@ impl Live {
     pub(super) fn with(&self, changes: &[(String, String)]) -> Result<Self, CtlError> {
         let mut this = self.clone();
         for (key, value) in changes {
-            if DAEMON_KEYS.iter().any(|known| *known == key.as_str()) {
+            if DAEMON_KEYS.contains(&key.as_str()) {
                 let text = format!(
                     "`{key}` is read when a node starts: set it in each isxd.toml, or as {}, and restart",
                     variable(key)

@@ -16,7 +16,7 @@ use isx_client::Client;
 use isx_protocol::inbox::{HandlerName, HandlerStats};
 
 pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str>) -> Ended {
-    let cluster = ask(env).await?;
+    let cluster = Cluster::ask_within_scope(env).await?;
     service.map(|name| cluster.services.find(name)).transpose()?;
     let declared = declared(env, client, &cluster).await?;
     let mut all = HandlerStats::merge(
@@ -92,12 +92,6 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
         ));
     }
     Ok(ended)
-}
-
-/// The cluster with the figures of its handlers. Nodes of release 0.2.0 refuse them to a user with a scope.
-pub(super) async fn ask(env: &Environment) -> Result<Cluster, CtlError> {
-    let mut cluster = Cluster::ask_within_scope(env).await?;
-    cluster.handlers_forbidden.take().map_or(Ok(cluster), Err)
 }
 
 /// `None` if the directory does not answer.

@@ -2,8 +2,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::list::{ask, lower_bound, oldest, say_what_is_missing};
+use super::list::{lower_bound, oldest, say_what_is_missing};
 use crate::environment::{Ended, Environment};
+use crate::link::Cluster;
 use crate::link::handlers::Handlers;
 use crate::link::traffic::per_second;
 use crate::render::table::{Listing, Rows};
@@ -16,7 +17,7 @@ type Runs = [u64; 3];
 
 pub(crate) async fn run(env: &Environment, by_lag: bool, limit: u32) -> Ended {
     let client = env.connect().await?;
-    let mut cluster = ask(env).await?;
+    let mut cluster = Cluster::ask_within_scope(env).await?;
     // The first reading is repeated, so that both use this connection and nothing else lies between them.
     cluster.ask_handlers(env, &client).await;
     let (before, began) = (std::mem::take(&mut cluster.handlers), Instant::now());

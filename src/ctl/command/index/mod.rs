@@ -526,7 +526,7 @@ impl Work {
         let (Ok(document), Some(field)) = (Document::parse(document), &self.field) else {
             return Vec::new();
         };
-        let values = field.entry_values(&document, isx_protocol::level::NEWEST);
+        let values = field.entry_values(&document);
         values.iter().map(|value| index::entry_key(value, key)).collect()
     }
 

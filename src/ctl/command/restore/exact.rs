@@ -1,5 +1,5 @@
 //! Restores a whole backup into an empty cluster.
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 
 use isx_protocol::backup::RestorePhase;

@@ -116,7 +116,7 @@ pub(super) fn unknown_drops(schema: &Schema, all: &Schemas) -> Vec<String> {
             !["*", "put", "merge", "delete", "detach"].contains(&action) && all.get(service).is_some_and(lacks)
         })
     };
-    let unknown = schema.dropped_refusals().iter().filter(is_unknown);
+    let unknown = schema.drop_refused.iter().filter(is_unknown);
     unknown
         .map(|pattern| format!("{}: drop_refused: there is no call `{pattern}`", schema.service))
         .collect()

@@ -17,14 +17,14 @@ use isx_protocol::units::millis;
 /// Freezes the shard.
 pub(crate) async fn freeze(env: &Environment, shard: ShardId, span: Duration) -> Ended {
     let for_ms = millis(span);
-    let frozen = ask(env, shard, for_ms).await?.frozen;
+    let ends_ms = ask(env, shard, for_ms).await?.freeze_ends_ms(0);
     if env.global.dry_run && !env.wants_document() {
         return env.print(&format!(
             "{shard} would take no writes for {}; reads go on\n",
             span_text(for_ms)
         ));
     }
-    let ends = frozen.map(|frozen| timestamp(frozen.ends_ms));
+    let ends = ends_ms.map(timestamp);
     if env.wants_document() {
         return env.print_json(
             &json!({"schema": "isx.shard.freeze/1", "shard": shard.to_string(), "frozenUntil": ends,

@@ -43,8 +43,8 @@ fn marks_of(cluster: &Cluster, shard: &ShardDescriptor) -> Vec<String> {
     }
     if shard.is_restoring() {
         marks.push("being restored".to_owned());
-    } else if let Some(frozen) = shard.frozen.filter(|frozen| frozen.ends_ms > cluster.as_of_ms) {
-        let left = span(frozen.ends_ms.saturating_sub(cluster.as_of_ms));
+    } else if let Some(ends_ms) = shard.freeze_ends_ms(cluster.as_of_ms) {
+        let left = span(ends_ms.saturating_sub(cluster.as_of_ms));
         marks.push(format!("frozen by an operator for {left}"));
     }
     let Some(laid_down) = cluster.policy.marks.get(&shard.id) else {

@@ -196,7 +196,7 @@ impl From<(TokenId, HttpToken)> for Row {
             id,
             allowed: None,
             role: Some(token.role),
-            by: token.by,
+            by: token.attribution(),
             made_ms: token.made_ms,
             ends_ms: token.ends_ms,
         }
@@ -243,7 +243,7 @@ pub(crate) async fn created_by(client: &Client, user: &str) -> Result<Vec<TokenI
     let bearer = http::list(client)
         .await?
         .into_iter()
-        .filter(|(_, token)| token.by.split(' ').next() == Some(user) && token.user() != Some(user));
+        .filter(|(_, token)| token.by == user && token.user() != Some(user));
     Ok(join.chain(bearer.map(|(id, _)| id)).collect())
 }
 

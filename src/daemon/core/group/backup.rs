@@ -179,7 +179,7 @@ impl ShardGroup {
             ) => {
                 self.admit_records(shard, records.len())?;
                 let replica = self.shards.replicas.get(&shard).ok_or_else(not_leader)?;
-                let load::Translated { rows, .. } = load::rows(replica, *first, *revision_offset, records)
+                let rows = load::rows(replica, *first, *revision_offset, records)
                     .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
                 Command::Load { first: *first, rows }
             }

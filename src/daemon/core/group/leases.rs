@@ -235,7 +235,7 @@ impl ShardGroup {
         let until = self.clock.now + LOOK_AGAIN_AFTER;
         self.shards.propose(
             shard,
-            Command::Write(write),
+            Command::Write(write.into()),
             Waiting {
                 waiter: Waiter::Own,
                 deadline: until,

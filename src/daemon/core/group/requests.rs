@@ -22,7 +22,7 @@ use isx_protocol::key::Position;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::trace::TraceParent;
-use isx_state::command::{Command, UserWrite};
+use isx_state::command::{Command, WriteCommand};
 use isx_state::directory::DirectoryCommand;
 use isx_state::history::HistoryCommand;
 use isx_state::marks::{Mark, reached};
@@ -533,17 +533,12 @@ impl ShardGroup {
             error.retry_after_ms = 100;
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
-        let command = match trace {
-            _ if names_user => Command::UserWrite(Box::new(UserWrite {
-                write,
-                trace,
-                has_chosen_id,
-                user: principal.name,
-            })),
-            _ if has_chosen_id => Command::ChosenIdWrite(write, trace),
-            Some(parent) => Command::TracedWrite(write, parent),
-            None => Command::Write(write),
-        };
+        let command = Command::Write(WriteCommand {
+            write,
+            trace,
+            has_chosen_id,
+            user: names_user.then_some(principal.name),
+        });
         replica.propose_making(made, command, waiting);
         self.touch(shard);
     }

@@ -8,7 +8,6 @@ mod queries;
 use crate::cluster::disk::Room;
 pub use crate::config::{Hibernation, NodeConfig};
 use crate::control::Control;
-#[doc(hidden)]
 pub use crate::control::conductor::{PlanJob, Planned};
 use crate::effect::Effects;
 use crate::group::ShardGroup;
@@ -45,7 +44,6 @@ impl Node {
     }
 
     /// Records whether the store's open files have left the data directory. It takes effect with the next `Input::DiskSpace`.
-    #[doc(hidden)]
     pub fn set_files_lost(&mut self, are_lost: bool) {
         self.group.cluster.disks.has_lost_files = are_lost;
     }

@@ -49,32 +49,28 @@ impl Node {
     }
 
     /// Whether [`Node::map`] has only this node's own shards and a cache of others.
-    #[doc(hidden)]
     pub fn has_partial_map(&self) -> bool {
         self.group.has_partial_map()
     }
 
     /// A plan that the driver should run on another thread, and pass to [`Node::take_plan`]. If the driver does not ask, the node runs
     /// it in a later step.
-    #[doc(hidden)]
     pub fn next_plan_job(&mut self) -> Option<super::PlanJob> {
         self.control.conductor.take_job()
     }
 
-    #[doc(hidden)]
+    /// Takes the result of the latest [`Self::next_plan_job`].
     pub fn take_plan(&mut self, plan: super::Planned) {
         self.control.conductor.take_plan(plan);
     }
 
     /// The peers that the driver must keep connections to. `None` stands for all members. It may close any other connection once
     /// the peer has stopped using it.
-    #[doc(hidden)]
     pub fn wanted_peers(&self) -> Option<impl Iterator<Item = isx_protocol::id::NodeId>> {
         self.group.cluster.peers.links.watched()
     }
 
     /// Changes whenever [`Node::wanted_peers`] does.
-    #[doc(hidden)]
     pub fn wanted_peers_version(&self) -> u64 {
         self.group.cluster.peers.links.version()
     }
@@ -108,7 +104,6 @@ impl Node {
     }
 
     /// By service, what the shards that this node leads count towards a quota, and that quota. Unit: bytes.
-    #[doc(hidden)]
     pub fn service_sizes(&self) -> std::collections::BTreeMap<&str, (u64, Option<u64>)> {
         let quotas = &self.group.cluster.quotas.status().quotas.bytes;
         let mut sizes: std::collections::BTreeMap<_, _> = quotas
@@ -168,21 +163,19 @@ impl Node {
     }
 
     /// The answer to `Request::Status`, for a driver that adds up the lanes of a host.
-    #[doc(hidden)]
     pub fn status(&self) -> isx_protocol::request::NodeStatus {
         self.group.status()
     }
 
     /// Tells lane 0 of its host's lanes. The driver starts each lane once it is a member in this node's map.
-    #[doc(hidden)]
     pub fn set_lanes(&mut self, lanes: isx_protocol::lanes::HostLanes) {
         self.control.lanes = lanes;
     }
 
     /// Makes this node stand in for an older binary in a simulation.
-    #[doc(hidden)]
     pub fn limit_level(&mut self, level: u32) {
         self.group.cluster.levels.limit(level);
+        self.group.shards.review_levels();
     }
 
     /// The access list, as far as this node has received it.
@@ -191,14 +184,12 @@ impl Node {
     }
 
     /// The catalog, if this node has a replica of the directory.
-    #[doc(hidden)]
     pub fn backup_catalog(&self) -> Option<Catalog> {
         self.group.cluster.directory.as_ref().map(Directory::backup_catalog)
     }
 
     /// For tests that replay a log: reports the outcomes of the shard's next entry, as if this node had proposed it. Takes one
     /// waiter for each command.
-    #[doc(hidden)]
     pub fn await_next_entry(&mut self, shard: ShardId, waiters: Vec<Waiting>) {
         if let Some(replica) = self.group.shards.replicas.get_mut(&shard) {
             replica.await_next_entry(waiters, self.group.clock.now);
@@ -259,7 +250,6 @@ impl Node {
     }
 
     /// How far the clocks can move, up to `limit`, before a timer is due. `Err` says what is under way.
-    #[doc(hidden)]
     pub fn quiet_for(&self, limit: Span, clock: isx_state::time::Clock) -> Result<Span, String> {
         self.group.quiet_for(limit, clock)
     }

@@ -12,8 +12,9 @@ use super::history::{HistoryBounds, Trimming};
 use crate::waiting::{Waiter, Waiting};
 use isx_state::budget::Budgeted;
 use isx_state::command::Command;
+use isx_state::entity::document::packing::decode_head;
 use isx_state::entity::document::reclaim::Criteria;
-use isx_state::entity::write::machine::{BUCKET_MS, decode_head};
+use isx_state::entity::write::machine::BUCKET_MS;
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Clock, Span, Time};
 

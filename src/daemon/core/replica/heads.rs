@@ -9,7 +9,7 @@ use super::Replica;
 use super::gaps::Gaps;
 use isx_state::budget::Budgeted;
 use isx_state::entity::document::head::Head;
-use isx_state::entity::write::machine::decode_current;
+use isx_state::entity::document::packing::decode_current;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
 

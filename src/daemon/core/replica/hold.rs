@@ -103,7 +103,7 @@ impl Replica {
         }
     }
 
-    #[doc(hidden)]
+    /// What a backup needs of this replica besides its rows.
     pub fn backup_state(&self) -> ShardState {
         let (index, term) = self.log().applied;
         self.to_backup(self.node, (term, index))

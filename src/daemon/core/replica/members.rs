@@ -81,7 +81,6 @@ impl Replica {
     }
 
     /// Whether a change of its replicas is unfinished, or may have been confirmed.
-    #[doc(hidden)]
     pub fn is_changing_members(&self) -> bool {
         self.shard.is_joint() || self.has_pending_change() || self.voters_probed.is_some()
     }

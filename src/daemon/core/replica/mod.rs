@@ -36,10 +36,8 @@ mod promise;
 pub(crate) mod propose;
 mod read;
 mod ready;
-#[doc(hidden)]
 pub mod samples;
 mod snapshot;
-#[doc(hidden)]
 pub mod standing;
 mod state;
 #[cfg(test)]

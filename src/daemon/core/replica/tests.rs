@@ -260,17 +260,9 @@ fn a_proposal_from_a_peer_never_reaches_protobuf() {
 }
 
 #[test]
-fn a_damaged_voter_exceeds_its_log_limit_only_to_add_a_replacement() {
-    let accepts = |voters: &[u64], learner: Option<u64>| {
-        let mut replica = copy(voters);
-        if let Some(node_id) = learner {
-            let change = raft::eraftpb::ConfChange {
-                change_type: raft::eraftpb::ConfChangeType::AddLearnerNode,
-                node_id,
-                ..Default::default()
-            };
-            replica.raft.apply_conf_change(&change).unwrap();
-        }
+fn a_damaged_voter_exceeds_its_log_limit_only_for_a_repair() {
+    let accepts = |context: &'static str| {
+        let mut replica = copy(&[1, 3]);
         let entry = raft::eraftpb::Entry {
             index: LOG_BASE.0 + 1,
             term: LOG_BASE.1,
@@ -280,10 +272,9 @@ fn a_damaged_voter_exceeds_its_log_limit_only_to_add_a_replacement() {
         (replica.written_off, replica.tail_max) = (true, 0);
         let mut append = raft::eraftpb::Message::default();
         (append.msg_type, append.from, append.to) = (MessageType::MsgAppend, 1, 3);
-        append.term = replica.term() + 1;
+        (append.term, append.context) = (replica.term() + 1, context.into());
         replica.receive(NodeId(1), append).is_ok()
     };
-    assert!(accepts(&[1, 3], Some(4)));
-    assert!(!accepts(&[1, 3], None));
-    assert!(!accepts(&[1, 2, 3], Some(4)));
+    assert!(accepts("repair"));
+    assert!(!accepts(""));
 }

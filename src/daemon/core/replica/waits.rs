@@ -21,8 +21,8 @@ impl Replica {
             reasons.add(WaitCode::Frozen, of()).detail(
                 "it serves nothing until its restore or recovery has finished, and a thaw does not help".to_owned(),
             );
-        } else if let Some(frozen) = self.shard.frozen.filter(|_| self.shard.is_frozen(wall_ms)) {
-            let left = span_text((frozen.ends_ms - wall_ms).div_ceil(1_000) * 1_000);
+        } else if let Some(ends_ms) = self.shard.freeze_ends_ms(wall_ms) {
+            let left = span_text((ends_ms - wall_ms).div_ceil(1_000) * 1_000);
             reasons.add(WaitCode::Frozen, of()).detail(format!("for {left} more"));
         }
         if self.shard.is_joint() {

@@ -94,6 +94,7 @@ impl Returned {
             shard: shard.clone(),
             clock: Default::default(),
             clients: Default::default(),
+            extension: Default::default(),
             entities: 0,
             bytes: 0,
             schema: Default::default(),
@@ -304,13 +305,16 @@ fn a_copy_without_the_right_half_applies_nothing_behind_the_merge() {
     };
     // Raft gives out so much at a time: this one comes when the copy has stopped already.
     let name = "x".repeat(isx_state::limits::APPLY_BYTES_MAX as usize);
-    let write = Command::Write(Write {
-        service: "campaign".into(),
-        key: "a".into(),
-        change: Change::Put(format!(r#"{{"name":"{name}"}}"#).into()),
-        condition: Condition::Always,
-        id: RequestId(10),
-    });
+    let write = Command::Write(
+        Write {
+            service: "campaign".into(),
+            key: "a".into(),
+            change: Change::Put(format!(r#"{{"name":"{name}"}}"#).into()),
+            condition: Condition::Always,
+            id: RequestId(10),
+        }
+        .into(),
+    );
     let entry = |index, command| Entry {
         term: TERM,
         index,

@@ -88,13 +88,16 @@ fn many_writes_in_one_entry_make_no_more_than_its_bound() {
         }
         state.3 = 0;
         let write = |nth: u64| {
-            Command::Write(Write {
-                service: "whole".to_owned(),
-                key: format!("w-{nth}"),
-                id: RequestId(u128::from(nth) + 100),
-                condition: Condition::Always,
-                change: change.clone(),
-            })
+            Command::Write(
+                Write {
+                    service: "whole".to_owned(),
+                    key: format!("w-{nth}"),
+                    id: RequestId(u128::from(nth) + 100),
+                    condition: Condition::Always,
+                    change: change.clone(),
+                }
+                .into(),
+            )
         };
         let answers = cluster.propose((0..count).map(write).collect());
         assert_eq!(answers.len() as u64, count, "{what}");

@@ -9,8 +9,9 @@ use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{Position, work_start};
 use isx_protocol::request::{Change, Condition, Response, Write};
 use isx_state::entity::messages::traces::traces;
+use isx_state::entity::write::context::{Context, Delta};
 use isx_state::entity::write::effects::NoRules;
-use isx_state::entity::write::machine::{self, Context, Delta};
+use isx_state::entity::write::machine;
 use isx_state::testing::Rows;
 
 /// Each row of a request may tell of ten thousand messages.
@@ -44,7 +45,15 @@ fn a_history_fits_a_frame_however_many_were_told() {
             shard_time_ms: nth,
             change_at: nth,
         };
-        let outcome = machine::apply(&write, context, &NoRules, &mut rows, &mut Delta::default());
+        let outcome = machine::apply(
+            &write,
+            false,
+            context,
+            &NoRules,
+            &|_| false,
+            &mut rows,
+            &mut Delta::default(),
+        );
         outcome.expect("rows can be read").expect("taken");
     }
     let versions = machine::history(&entity, &rows).expect("rows can be read");

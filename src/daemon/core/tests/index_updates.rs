@@ -8,7 +8,7 @@ use isx_protocol::op::Settings;
 use isx_protocol::operator::Order;
 use isx_protocol::parcel::Content;
 use isx_state::backup::record::Record;
-use isx_state::entity::write::machine::decode_head;
+use isx_state::entity::document::packing::decode_head;
 
 const INDEX: &str = "campaign.by-state";
 const SCHEMA: &str = "service = 'campaign'\nfields.state = { type = 'string', index = true }";
@@ -68,8 +68,7 @@ impl Indexed {
                 dry_run: false,
             },
         );
-        cluster.apply_schemas(&[SCHEMA]);
-        cluster.until_rebuilt();
+        cluster.declare_indexes(SCHEMA);
         let mut indexed = Self(cluster);
         indexed.lead(indexed.0.holder("c").id, 1);
         indexed.lead(indexed.index_shard(), 2);

@@ -23,7 +23,7 @@ impl Cluster {
         cluster
     }
 
-    fn install(&mut self, node: u64, level: u32) {
+    pub(super) fn install(&mut self, node: u64, level: u32) {
         let peer = NodeId(node);
         self.nodes.get_mut(&peer).unwrap().0.limit_level(level);
         let others = self.nodes.keys().filter(|&&other| other != peer);
@@ -41,6 +41,10 @@ impl Cluster {
         (1..=3).for_each(|node| self.install(node, NEWEST));
         self.run(2);
         assert_eq!(self.finalize(), Response::Asked);
+        // The directory records the served level first, and waits before it proposes another.
+        if self.directory().level() < NEWEST {
+            self.run(120);
+        }
         self.assert_levels(NEWEST);
     }
 
@@ -169,21 +173,21 @@ fn a_dead_member_does_not_keep_older_data_from_being_served() {
 }
 
 #[test]
-fn the_level_precedes_a_command_that_arrives_before_the_next_tick() {
+fn the_level_precedes_any_command_to_a_shard_that_lacks_it() {
     let mut cluster = Cluster::at_level(1);
     cluster.run(200);
     assert!(!is_repeat(cluster.put_chosen(1, 1, "a")));
-    (1..=3).for_each(|node| cluster.install(node, NEWEST));
+    // Unlike `install`, this queues no shard for the ticks.
+    for (node, _) in cluster.nodes.values_mut() {
+        node.group.cluster.levels.limit(NEWEST);
+    }
     let shard = cluster.holder("a").id;
     let leader = cluster.leader_node(shard);
-    let before = cluster.now;
+    let level = |cluster: &Cluster| cluster.nodes[&leader].0.group.shards.replicas[&shard].level();
+    cluster.run(40);
+    assert_eq!(level(&cluster), 1);
     assert!(!is_repeat(cluster.put_chosen(leader.0, 2, "a")));
-    assert_eq!(cluster.now, before, "no tick has proposed the level");
-    let mut replicas = cluster.nodes[&leader].0.replicas();
-    assert_eq!(
-        replicas.find(|replica| replica.shard.id == shard).unwrap().level(),
-        SERVED
-    );
+    assert_eq!(level(&cluster), SERVED);
 }
 
 #[test]

@@ -696,11 +696,11 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
         _ => None,
     };
     assert_eq!(code(cluster.put(1, 1, "k1")), None);
-    let frozen = match freeze(&mut cluster, 20_000, 2) {
-        Response::Shard(shard) => shard.frozen.expect("frozen"),
+    let ends_ms = match freeze(&mut cluster, 20_000, 2) {
+        Response::Shard(shard) => shard.freeze_ends_ms(0).expect("frozen"),
         other => panic!("{other:?}"),
     };
-    assert!(frozen.ends_ms > cluster.clock().wall_ms, "{frozen:?}");
+    assert!(ends_ms > cluster.clock().wall_ms, "{ends_ms}");
     assert_eq!(code(cluster.put(3, 3, "k3")), Some(Code::ShardHeld));
     assert_eq!(cluster.list(1), ["k1"], "reads go on, and the write did nothing");
 
@@ -728,7 +728,7 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
     assert!(matches!(freeze(&mut cluster, 0, 7), Response::Shard(shard) if shard.frozen.is_none()));
     assert_eq!(code(cluster.put(1, 8, "k8")), None);
     assert_eq!(code(cluster.put(1, 9, "z")), Some(Code::ShardHeld), "that one still is");
-    while cluster.clock().wall_ms <= frozen.ends_ms + 5_000 {
+    while cluster.clock().wall_ms <= ends_ms + 5_000 {
         cluster.run(40);
         // Any request advances the shard's clock.
         let _ = cluster.put(1, 10, "z");

@@ -295,8 +295,7 @@ fn queries_return_what_a_scan_returns_while_indexes_convert() {
     let mut rng = fastrand::Rng::with_seed(55);
     let (mut cluster, mut entities) = (Cluster::at_level(2), BTreeMap::new());
     cluster.run(200);
-    cluster.apply_schemas(&[SCHEMA]);
-    cluster.until_rebuilt();
+    cluster.declare_indexes(SCHEMA);
     let has_sessions = |cluster: &Cluster| cluster.rows_of_pairs().contains(&RowKind::Source);
     // The messages are applied, but their sessions stay open.
     cluster.loses_receipts = true;
@@ -387,7 +386,7 @@ fn with_campaigns(schema: &str, count: u64, steps: u64) -> Cluster {
             for value in schema
                 .index("top")
                 .unwrap()
-                .entry_values(&Document::parse(json.as_bytes()).unwrap(), 2)
+                .entry_values(&Document::parse(json.as_bytes()).unwrap())
             {
                 store(
                     "campaign.by-top",

@@ -482,17 +482,13 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
     crowded(&mut rows.0);
     let mut replica = node.group.shards.replicas.remove(&ShardId(1)).expect("it has a copy");
     (replica.history, replica.changes) = (HISTORY, Changes::behind(HISTORY));
-    replica.clients.extension.history = Some(Box::new(ShardHistory {
+    replica.extension.history = Some(Box::new(ShardHistory {
         keep_ms: u64::MAX,
         ..Default::default()
     }));
     let reads = Request::CALLS.iter().filter(|call| call.kind == Kind::Read);
-    for request in reads
-        .map(|call| call.name)
-        .chain(["Scan", "Versions", "TryWrite"])
-        .flat_map(questions)
-    {
-        let name = request.call().name;
+    let names = reads.map(|call| call.name).chain(["Scan", "Versions", "TryWrite"]);
+    for (name, request) in names.flat_map(|name| questions(name).into_iter().map(move |request| (name, request))) {
         let (mut next, mut pages, mut found) = (Some(request), 0, 0);
         while let Some(request) = next {
             let state = Budgeted::new(rows);

@@ -141,6 +141,19 @@ impl Cluster {
         panic!("not reached; rebuilds: {:?}", self.directory().rebuilds);
     }
 
+    /// Declares a schema before its first entity. Below the served level no rebuild runs, so an order marks its indexes as built.
+    pub(super) fn declare_indexes(&mut self, schema: &str) {
+        self.apply_schemas(&[schema]);
+        if self.directory().level() >= isx_protocol::level::SERVED {
+            return self.until_rebuilt();
+        }
+        self.run(80);
+        for index in self.directory().map.policy.unbuilt.clone() {
+            self.order(0, isx_protocol::operator::Order::IndexBuilt { index });
+        }
+        self.run(80);
+    }
+
     pub(super) fn until_rebuilt(&mut self) {
         self.wait_for(|cluster| cluster.directory().rebuilds.is_empty());
         assert_eq!(self.directory().map.policy.unbuilt.first(), None);

@@ -381,6 +381,7 @@ fn a_user_removed_at_level_one_is_refused_after_the_upgrade() {
         role: Role::Admin,
     });
     cluster.administer(Order::RemoveUser { name: USER.into() });
-    cluster.upgrade();
+    (1..=3).for_each(|node| cluster.install(node, isx_protocol::level::NEWEST));
+    cluster.run(200);
     assert!((1..=3).all(|node| cluster.refuses_user(node)));
 }

@@ -3,7 +3,7 @@ use super::*;
 use isx_protocol::key::{RowKind, row_key};
 use isx_protocol::op::Settings;
 use isx_protocol::parcel::{Content, Receipt};
-use isx_state::entity::write::machine::decode_head;
+use isx_state::entity::document::packing::decode_head;
 use serde_json::{Value, json};
 
 const SENDER: &str = "a";

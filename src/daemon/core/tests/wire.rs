@@ -453,7 +453,7 @@ fn a_request_of_very_many_items_is_not_read() {
             &[1, 1, 1, 1, b'a', 1, b'a', 0, 0, 4],
             &length[..],
             &vec![0; count],
-            &[2],
+            &[2, 0, 0, 0],
         ]
         .concat()
     };

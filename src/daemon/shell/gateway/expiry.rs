@@ -97,7 +97,8 @@ mod tests {
     fn a_token_is_reported_only_while_its_end_affects_a_client() {
         let made = |day: u64| HttpToken {
             role: Role::Writer,
-            by: "ada for shop".to_owned(),
+            by: "ada".to_owned(),
+            user: Some("shop".to_owned()),
             made_ms: day * DAY_MS,
             ends_ms: (day + 30) * DAY_MS,
         };
@@ -130,6 +131,7 @@ mod tests {
         let token = HttpToken {
             role: Role::Viewer,
             by: "ada".to_owned(),
+            user: None,
             made_ms: 0,
             ends_ms: 30 * DAY_MS,
         };

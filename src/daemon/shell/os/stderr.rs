@@ -43,7 +43,6 @@ pub fn start_queue() {
 }
 
 /// Like [`write_line`]. In the journal, each line gets this syslog priority, such as 3 for an error.
-#[doc(hidden)]
 pub fn write_with_priority(priority: u8, text: &[u8]) {
     static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
         // A process inherits the variable even if its standard error is redirected.

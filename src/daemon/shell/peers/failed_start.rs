@@ -17,7 +17,7 @@ use isx_store::OpenError;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// In the place of a store's id. Release 0.2.0 knows only the first.
+/// In the place of a store's id.
 const NO_DATA: u128 = 0;
 const OTHER_CAUSE: u128 = 1;
 

@@ -32,7 +32,7 @@ use super::sync::{Mutex, MutexGuard};
 use isx_protocol::codec::CodecError;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::hello::{HelloReply, NodeHello};
+use isx_protocol::hello::{HelloReply, NodeHello, explain_refusal};
 use isx_protocol::id::{KeyHash, NodeId};
 use isx_protocol::message::PeerFrame;
 use isx_protocol::previous::Dialect;
@@ -468,7 +468,7 @@ fn judge(
             if error.code == Code::OtherLife {
                 shared.inbox.push(Report::Refused(error.text.clone()));
             }
-            Err(DialError::Refused(error))
+            Err(DialError::Refused(explain_refusal(error)))
         }
         HelloReply::Welcome { cluster, .. } if cluster != shared.cluster => not_it(
             Code::OtherCluster,

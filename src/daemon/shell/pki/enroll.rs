@@ -18,7 +18,9 @@ use crate::shell::net::wire::{GREETING_TIMEOUT, Wire};
 use crate::shell::telemetry::chain;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Class, Code, WireError};
-use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST, negotiate};
+use isx_protocol::hello::{
+    FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST, explain_refusal, negotiate,
+};
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::member::{Identity, check_address, check_label, check_name, id_in};
 use isx_protocol::previous::Dialect;
@@ -329,7 +331,7 @@ async fn ask(
     wire.send(&hello).await.map_err(|error| error.to_string())?;
     let reply: HelloReply = wire.receive().await.map_err(|error| error.to_string())?;
     let protocol = match reply {
-        HelloReply::Refused(error) => Err(error),
+        HelloReply::Refused(error) => Err(explain_refusal(error)),
         HelloReply::Welcome {
             protocol,
             feature_level,

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use crate::machine::Machine;
 use isx_protocol::key::{RowKind, split_row_key};
-use isx_state::entity::write::machine;
+use isx_state::entity::document::packing;
 use isx_state::row_kinds::{self, Lifetime};
 use isx_state::rows::State;
 
@@ -22,7 +22,7 @@ pub(crate) fn rows_left<'a>(living: impl Iterator<Item = &'a Machine>) -> Option
                 let _ = process.store.scan(&start, &end, &mut |row, value| {
                     let is_left = |kind: u8, rest: &[u8]| {
                         // All that was put for a time has ended by now.
-                        let head = (kind == RowKind::Head as u8).then(|| machine::decode_head(row, value));
+                        let head = (kind == RowKind::Head as u8).then(|| packing::decode_head(row, value));
                         if head.is_some_and(|head| head.is_ok_and(|head| head.expires.is_some())) {
                             return true;
                         }

@@ -16,9 +16,9 @@ use isx_protocol::codec;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::schema::{Document, Schema};
+use isx_state::entity::document::packing::decode_head;
 use isx_state::entity::messages::message::Letter;
 use isx_state::entity::schemas::schema::{aggregates, children};
-use isx_state::entity::write::machine::decode_head;
 use isx_state::rows::{State, StateError};
 
 /// All families of a run.

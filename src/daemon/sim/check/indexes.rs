@@ -9,7 +9,7 @@ use super::{Property, Violation};
 use crate::machine::Machine;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::schema::{Document, Schema, included, index};
-use isx_state::entity::write::machine::decode_head;
+use isx_state::entity::document::packing::decode_head;
 use isx_state::rows::State;
 
 /// Compares each index with the entities that it is over; gives the number of entries.
@@ -25,7 +25,7 @@ pub(crate) fn index_entries(schemas: &[(String, String)], machines: &[Machine]) 
                 };
                 expected.extend(
                     field
-                        .entry_values(&document, isx_protocol::level::NEWEST)
+                        .entry_values(&document)
                         .iter()
                         .map(|value| (index::entry_key(value, &key), field.entry_fields(&document))),
                 );

@@ -14,10 +14,10 @@ use isx_protocol::activity::{Body, OperationState};
 use isx_protocol::codec;
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::tentative::Stage;
+use isx_state::entity::document::packing::decode_head;
 use isx_state::entity::messages::message::{Letter, read_row};
 use isx_state::entity::pools::tentative;
 use isx_state::entity::pools::tentative::{Reservation, Sums};
-use isx_state::entity::write::machine::decode_head;
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Span, Time};
 

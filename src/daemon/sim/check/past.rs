@@ -12,7 +12,7 @@ use isx_protocol::history::{At, Revision, Timeline};
 use isx_protocol::key::{Position, RowKind, split_row_key};
 use isx_protocol::request::Response;
 use isx_state::budget::Budgeted;
-use isx_state::entity::write::machine::decode_current;
+use isx_state::entity::document::packing::decode_current;
 use isx_state::history::read::Reader;
 use isx_state::history::row::{self, EntryRow};
 use isx_state::rows::{RowVisitor, State, StateError};

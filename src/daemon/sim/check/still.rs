@@ -7,7 +7,7 @@ use super::{Property, Violation};
 use isx_core::node::Node;
 use isx_core::replica::Replica;
 use isx_protocol::id::{NodeId, ShardId};
-use isx_protocol::shard_map::{ABSORBED_KEPT, ShardDescriptor};
+use isx_protocol::shard_map::{ABSORBED_KEPT, Frozen, ShardDescriptor};
 
 /// What each node's copies were like after its last round.
 #[derive(Debug, Default)]
@@ -79,8 +79,7 @@ impl Seen {
         let (history, clock_ms) = (replica.history, replica.clock.now_ms());
         let is_sealed = self.shard.sealed.is_some();
         // A restore loads rows into a shard that it keeps frozen.
-        let is_frozen =
-            self.shard.frozen.is_some_and(|frozen| clock_ms < frozen.until_ms) && !self.shard.is_restoring();
+        let is_frozen = matches!(self.shard.frozen, Some(Frozen::ByOperator { until_ms, .. }) if clock_ms < until_ms);
         // A written-off replica skips writes, so the snapshot that heals it brings the changes from before the seal or freeze.
         let is_healed = self.is_written_off && !replica.is_written_off();
         if (is_sealed || is_frozen) && history != self.history && !is_healed {

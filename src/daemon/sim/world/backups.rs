@@ -24,8 +24,8 @@ use isx_state::backup::manifest::{Chunk, Manifest};
 use isx_state::backup::record::{self, Record};
 use isx_state::backup::restore::Restore;
 use isx_state::backup::{Cluster, cut, json};
+use isx_state::entity::document::packing::decode_head;
 use isx_state::entity::messages::message::Tally;
-use isx_state::entity::write::machine::decode_head;
 use isx_state::rows::StateError;
 use isx_state::time::{Span, Time};
 

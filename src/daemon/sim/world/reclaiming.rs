@@ -5,7 +5,7 @@ use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::level;
 use isx_protocol::operator::Order;
 use isx_protocol::reclaim::Residue;
-use isx_state::entity::write::machine::decode_head;
+use isx_state::entity::document::packing::decode_head;
 use isx_state::rows::State;
 
 use super::World;
@@ -65,7 +65,7 @@ impl World {
                     && !replica.is_quarantined()
                     && replica.is_idle()
                 {
-                    shows(&(replica.shard.id, "residue"), replica.clients.extension.residue, found)?;
+                    shows(&(replica.shard.id, "residue"), replica.extension.residue, found)?;
                 }
             }
         }

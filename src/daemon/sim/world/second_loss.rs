@@ -78,7 +78,7 @@ impl World {
         let holders = self.living().filter(|machine| shard.replica_on(machine.id).is_some());
         for process in holders.flat_map(|machine| &machine.process) {
             let mut own = process.node.replicas().filter(|replica| replica.shard.id == shard.id);
-            let has_side_rows = own.any(|replica| replica.clients.extension.has_side_rows());
+            let has_side_rows = own.any(|replica| replica.extension.has_side_rows());
             let is_damaged = scan_error(&process.store, shard, has_side_rows).is_some();
             replicas(&process.node, |replica| {
                 if replica.shard.id == shard.id {

@@ -206,7 +206,7 @@ impl World {
                     payloads.any(|payload| payload.commands.iter().any(needs_newest))
                 }
                 Effect::Checkpoint { replicas } if !is_fenced => {
-                    replicas.iter().any(|meta| meta.clients.extension.level == NEWEST)
+                    replicas.iter().any(|meta| meta.extension.level == NEWEST)
                 }
                 _ => false,
             };

@@ -14,7 +14,7 @@ use isx_protocol::activity::ActivityFilter;
 use isx_protocol::change::{How, Version};
 use isx_protocol::key::{Position, RowKind, split_row_key};
 use isx_protocol::request::{Change, ListContent, Request, Response};
-use isx_state::entity::write::machine::decode_head;
+use isx_state::entity::document::packing::decode_head;
 use isx_state::knobs;
 use isx_state::rows::State;
 

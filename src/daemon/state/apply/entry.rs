@@ -7,6 +7,7 @@ use crate::command::{Command, Payload};
 use crate::rows::{State, StateError};
 use isx_protocol::journal::Stamp;
 use isx_protocol::key::{RowKind, row_key};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::{codec, raft_codec};
 
@@ -79,9 +80,12 @@ impl Entry {
         self.payload.commands.iter().any(Command::is_about_shape)
     }
 
-    /// Whether release be0e491 wrote it, so that the rules of that release apply.
-    pub(super) fn is_legacy(&self) -> bool {
-        matches!(self.payload.commands.first(), Some(Command::Legacy))
+    /// The level by which it is applied to a shard or a directory that has recorded `level`.
+    pub(super) fn level(&self, level: ApplyLevel) -> ApplyLevel {
+        match self.payload.commands.first() {
+            Some(Command::Legacy) => ApplyLevel::BE0E491,
+            _ => level,
+        }
     }
 
     /// The neighbours that it may merge into `left`. Their replicas must apply their seals first.

@@ -66,7 +66,7 @@ impl<'e> Applier<'_, 'e, '_> {
                 // The leader acknowledges the rest again before long.
                 break;
             }
-            outbox::acknowledge(known, self.rows, &mut delta)?;
+            outbox::acknowledge(known, self.level(), self.rows, &mut delta)?;
         }
         self.record(delta);
         Ok(Response::Receipts(Vec::new()))

@@ -30,9 +30,9 @@ use crate::rules::{Judge, RuleCache};
 use crate::shard::ShardState;
 use isx_protocol::id::{DIRECTORY_SHARD, ReplicaId};
 use isx_protocol::key::Position;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::ShardDescriptor;
-use isx_protocol::{legacy, level};
 
 /// What apply needs from the replica and the node that run it.
 pub struct Host<'a> {
@@ -78,14 +78,14 @@ pub fn apply<'e>(
 ) -> Result<(Applied<'e>, Transaction), Failure> {
     let transaction = Transaction::begin(shard, entry, rows);
     let run = |shard: &mut ShardState, rows: &mut dyn State| {
-        let applier = Applier {
+        Applier {
             shard,
             entry,
             host,
             rows,
             applied: Applied::default(),
-        };
-        legacy::scope(entry.is_legacy(), || applier.run())
+        }
+        .run()
     };
     if let Some(stamp) = entry.stamp {
         shard.take_stamp(stamp);
@@ -136,14 +136,7 @@ impl<'e> Applier<'_, 'e, '_> {
 
     fn command(&mut self, command: &'e Command) -> Result<Option<Response>, StateError> {
         Ok(Some(match command {
-            Command::Write(write) => self.write(write, None, false, None)?,
-            Command::TracedWrite(write, parent) => self.write(write, Some(*parent), false, None)?,
-            Command::ChosenIdWrite(write, trace) => {
-                self.write(write, *trace, self.shard.level() >= level::CHOSEN_IDS, None)?
-            }
-            Command::UserWrite(named) => {
-                self.write(&named.write, named.trace, named.has_chosen_id, Some(&named.user))?
-            }
+            Command::Write(command) => self.write(command)?,
             Command::History(command) => self.change_history(command)?,
             Command::Deliver(parcels) => self.deliver(parcels)?,
             Command::Acknowledge(all) => self.acknowledge(all)?,
@@ -189,7 +182,8 @@ impl<'e> Applier<'_, 'e, '_> {
                 "a directory command outside the directory".to_owned(),
             ));
         };
-        let response = directory.apply(command, self.entry.payload.wall_ms, self.rows);
+        let level = self.entry.level(directory.apply_level());
+        let response = directory.apply_at(command, self.entry.payload.wall_ms, level, self.rows);
         debug_assert_eq!(directory.check(self.rows), Ok(()), "behind {command:?}");
         if let Response::Registered(node) = &response {
             self.report(Consequence::Registered(node.id));
@@ -211,13 +205,18 @@ impl<'e> Applier<'_, 'e, '_> {
         self.report(Consequence::Changed(delta));
     }
 
+    fn level(&self) -> ApplyLevel {
+        self.entry.level(self.shard.apply_level())
+    }
+
     fn judge(&mut self) -> Result<Judge, StateError> {
-        self.host.rules.judge(self.shard, self.host.accepts_relay)
+        let level = self.level();
+        self.host.rules.judge_at(self.shard, level, self.host.accepts_relay)
     }
 
     /// Whether the entry has written as much as one entry may. Only the entry and the rows decide that, so every replica stops at
     /// the same command.
     fn is_full(&self) -> bool {
-        !self.entry.is_legacy() && self.rows.made() > knobs::made_bytes_max()
+        self.level().exceeds(self.rows.made(), knobs::made_bytes_max())
     }
 }

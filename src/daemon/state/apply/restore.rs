@@ -8,7 +8,6 @@ use isx_protocol::backup::BackupResponse;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId};
 use isx_protocol::key::split_row_key;
-use isx_protocol::level;
 use isx_protocol::reclaim::Floors;
 use isx_protocol::request::Response;
 use isx_protocol::shard_clock::ShardClock;
@@ -28,7 +27,7 @@ impl Applier<'_, '_, '_> {
     }
 
     pub(super) fn apply_cut(&mut self, cut: &CutRows) -> Result<Response, StateError> {
-        if !self.shard.shard.is_restoring() || cut.round < self.shard.clients.extension.standby_round {
+        if !self.shard.shard.is_restoring() || cut.round < self.shard.extension.standby_round {
             let text = "the standby has a later cut, or has been promoted; nothing was changed";
             return Ok(Response::Error(WireError::new(Code::OpConflict, text)));
         }
@@ -41,8 +40,8 @@ impl Applier<'_, '_, '_> {
         }
         let state = &mut *self.shard;
         state.history = (state.history + cut.rows.len() as u64).max(cut.place);
-        state.clients.extension.standby_round = cut.round;
-        state.clients.extension.floors.raise(cut.floors);
+        state.extension.standby_round = cut.round;
+        state.extension.floors.raise(cut.floors);
         for (part, clock) in &cut.clocks {
             state.clock.adopt_part(clock, part, &state.shard.range);
         }
@@ -53,11 +52,11 @@ impl Applier<'_, '_, '_> {
         let state = &mut *self.shard;
         if state.shard.is_restoring() {
             state.shard.frozen = None;
-            state.clients.extension.standby_round = 0;
+            state.extension.standby_round = 0;
             // A restored shard starts a new change history. A recovered one continues above the changes that it has lost.
-            let is_recovered = state.level() >= level::RECOVERY_IN_PLACE && floors.place > state.history;
+            let is_recovered = state.apply_level().recovers_in_place() && floors.place > state.history;
             let place = if is_recovered { floors.place } else { 0 };
-            state.clients.extension.floors = Floors { place, ..floors };
+            state.extension.floors = Floors { place, ..floors };
             state.history = state.history.max(place);
             state.enter_epoch(Epoch(state.shard.epoch.0 + 1));
             state.clock.adopt(clock, &state.shard.range);

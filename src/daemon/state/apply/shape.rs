@@ -26,7 +26,8 @@ impl<'e> Applier<'_, 'e, '_> {
     pub(super) fn set_schema(&mut self, schema: &Bundle) -> Result<Response, StateError> {
         // Behind a seal nothing changes, and what is proposed twice is old the second time.
         if self.shard.shard.sealed.is_none() && schema.revision > self.shard.schema.revision {
-            self.host.rules.read(self.shard.shard.range.service(), schema)?;
+            let level = self.level();
+            self.host.rules.read(self.shard.shard.range.service(), schema, level)?;
             self.shard.take_schema(schema.clone());
         }
         Ok(Response::Asked)
@@ -97,7 +98,7 @@ impl<'e> Applier<'_, 'e, '_> {
     }
 
     pub(super) fn bump_epoch(&mut self, epoch: Epoch) -> Response {
-        if self.entry.is_legacy() && epoch != self.shard.shard.epoch {
+        if !self.level().bumps_other_epochs() && epoch != self.shard.shard.epoch {
             return Response::Asked;
         }
         let is_raised = unseal::leave_behind(self.shard, epoch);

@@ -19,7 +19,7 @@ impl<'e> Applier<'_, 'e, '_> {
                 bookkeeping.extend(codec::encode(&state.floors()));
             }
             if state.is_standby() {
-                bookkeeping.extend(codec::encode(&state.clients.extension.standby_round));
+                bookkeeping.extend(codec::encode(&state.extension.standby_round));
             }
             if let Some(journal) = state.journal() {
                 bookkeeping.extend(codec::encode(journal));
@@ -31,7 +31,7 @@ impl<'e> Applier<'_, 'e, '_> {
                 shard: shard.id,
                 index: self.entry.index,
                 ranges: clip(
-                    extension::row_ranges(&shard.range, state.clients.extension.has_side_rows()),
+                    extension::row_ranges(&shard.range, state.extension.has_side_rows()),
                     from,
                 ),
                 rows: rows.clamp(1, SLICE_ROWS),

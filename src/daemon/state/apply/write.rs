@@ -1,5 +1,6 @@
 //! Applies a client's write, or a worker's results.
 use super::Applier;
+use crate::command::WriteCommand;
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers::{results, workflow};
 use crate::entity::write::context::Delta;
@@ -13,18 +14,19 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, InboxResponse, InboxWrite};
 use isx_protocol::key::Position;
-use isx_protocol::level;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, Response, Write};
-use isx_protocol::trace::TraceParent;
 
 impl Applier<'_, '_, '_> {
-    pub(super) fn write(
-        &mut self,
-        write: &Write,
-        trace: Option<TraceParent>,
-        has_chosen_id: bool,
-        user: Option<&str>,
-    ) -> Result<Response, StateError> {
+    pub(super) fn write(&mut self, command: &WriteCommand) -> Result<Response, StateError> {
+        let WriteCommand {
+            write,
+            trace,
+            has_chosen_id,
+            user,
+        } = command;
+        // Only level 3 logs a user. A seal may have kept the shard below it.
+        let has_chosen_id = *has_chosen_id && (self.level().takes_chosen_ids() || user.is_some());
         let wall_ms = self.entry.payload.wall_ms;
         let position = self.shard.order().position(&write.service, &write.key);
         if self.shard.shard.sealed.is_some() {
@@ -37,16 +39,16 @@ impl Applier<'_, '_, '_> {
         }
         if let Some(error) = freeze::refusal(&self.shard.shard, self.shard.clock.now_ms()) {
             reached(Mark::WriteBehindFreeze);
-            return known_or(error, write, self.shard, wall_ms, self.rows);
+            return self.known_or(error, write);
         }
         if self.is_full() {
             reached(Mark::EntryWritesTooMuch);
-            return known_or(too_much_at_once(), write, self.shard, wall_ms, self.rows);
+            return self.known_or(too_much_at_once(), write);
         }
         let context = self.shard.context(&position, wall_ms);
         let mut delta = Delta::default();
         if self.records(&position) {
-            (delta.history.is_on, delta.history.user) = (true, user.map(str::to_owned));
+            (delta.history.is_on, delta.history.user) = (true, user.clone());
         }
         if let Change::Inbox(change) = &write.change
             && let Some((version, results)) = change.as_results()
@@ -82,16 +84,16 @@ impl Applier<'_, '_, '_> {
             self.record(delta);
             return Ok(receipt.map_or_else(Response::Error, |receipt| InboxResponse::Turn(receipt).into()));
         }
-        let is_numbered = !has_chosen_id || self.shard.level() >= level::MARKED_CLIENTS && has_marked_client(write.id);
+        let is_numbered = !has_chosen_id || self.level().knows_marked_clients() && has_marked_client(write.id);
         if is_numbered && self.shard.clients.has_answer(write.id) {
             reached(Mark::LateCopy);
             // A late copy. The caller has the answer, and the entity may have forgotten the request.
             let Response::Error(late) = outcome_unknown(write.id) else {
                 unreachable!("it is an error")
             };
-            return known_or(late, write, self.shard, wall_ms, self.rows);
+            return self.known_or(late, write);
         }
-        if !has_chosen_id && !self.entry.is_legacy() {
+        if !has_chosen_id && self.level().records_clients() {
             self.shard.note_client(write.id);
         }
         // These make no version, so a replay could not tell that a half which was split off later has them already.
@@ -101,8 +103,8 @@ impl Applier<'_, '_, '_> {
         }
         let rules = self.judge()?;
         let is_answered = |id| self.shard.clients.has_answer(id);
-        delta.spans.begin_write(trace, write, wall_ms);
-        let outcome = machine::apply_pinning(
+        delta.spans.begin_write(*trace, write, wall_ms);
+        let outcome = machine::apply(
             write,
             has_chosen_id,
             context,
@@ -121,6 +123,12 @@ impl Applier<'_, '_, '_> {
         }
         machine::respond(write, outcome, context, self.rows)
     }
+
+    fn known_or(&self, refusal: WireError, write: &Write) -> Result<Response, StateError> {
+        let entity = Position::new(&write.service, &write.key);
+        let context = self.shard.read_context(&entity, self.entry.payload.wall_ms);
+        machine::known_or(refusal, write, context, self.level(), self.rows)
+    }
 }
 
 /// What became of a write that is remembered; the refusal, where it is not. A refusal that has nothing to do with the entity
@@ -134,8 +142,7 @@ pub fn known_or(
     state: &dyn State,
 ) -> Result<Response, StateError> {
     let context = shard.read_context(&Position::new(&write.service, &write.key), wall_ms);
-    let known = machine::recall(write, context, state)?;
-    machine::respond(write, known.unwrap_or(Err(refusal)), context, state)
+    machine::known_or(refusal, write, context, ApplyLevel::CURRENT, state)
 }
 
 /// The answer to a request that may or may not have happened.

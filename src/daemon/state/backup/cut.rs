@@ -131,8 +131,8 @@ async fn cut_held(
     ask_each(cluster, shards, batches, (batch, single), read, limit).await
 }
 
-/// Takes one step at every shard: in batches first, and then singly for the shards that are left. That covers a cluster below
-/// feature level 3, which refuses the batches, and it gives a shard that fails its own error.
+/// Takes one step at every shard: in batches first, and then singly for the shards that are left. That gives a shard that fails
+/// its own error.
 async fn ask_each<T>(
     cluster: &impl Cluster,
     shards: &[ShardState],

@@ -3,15 +3,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use isx_protocol::codec::{self, encode};
+use isx_protocol::generation;
 use isx_protocol::key::{KeyRange, RowKind, split_row_key};
-use isx_protocol::{generation, level};
 
 use super::json;
 use super::record::Record;
+use crate::entity::document::packing::decode_current;
 use crate::entity::document::subject::residue;
 use crate::entity::handlers::workflow;
 use crate::entity::messages::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
-use crate::entity::write::machine::decode_current;
 use crate::row_kinds::{self, Backup};
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
@@ -27,27 +27,23 @@ pub fn loaded(shard: &ShardState) -> Option<u64> {
         .then(|| shard.history - generation::origin(shard.history))
 }
 
-pub struct Translated {
-    pub rows: Vec<(Bytes, Bytes)>,
-    /// The feature level that a cluster needs to store them.
-    pub level: u32,
-}
-
 /// Translates records that follow `first` others. Only the leader does this, so the log does not depend on the backup format.
-pub fn rows(shard: &ShardState, first: u64, revision_offset: u64, records: &[u8]) -> Result<Translated, String> {
+pub fn rows(
+    shard: &ShardState,
+    first: u64,
+    revision_offset: u64,
+    records: &[u8],
+) -> Result<Vec<(Bytes, Bytes)>, String> {
     let (range, mut place) = (
         &shard.shard.range,
         generation::origin(shard.history).saturating_add(first),
     );
-    let mut needed = level::BACKUPS;
+
     let row = |line| {
         place = place.saturating_add(1);
-        let record = Record::parse(line, range)?;
-        needed = record.level().max(needed);
-        Ok(record.into_row(range, place, revision_offset))
+        Ok(Record::parse(line, range)?.into_row(range, place, revision_offset))
     };
-    let rows = json::lines(records).map(row).collect::<Result<_, String>>()?;
-    Ok(Translated { rows, level: needed })
+    json::lines(records).map(row).collect()
 }
 
 /// A [`CutPart`] as the log has it.
@@ -173,7 +169,7 @@ pub(crate) fn put(row: &Bytes, value: &Bytes, shard: &mut ShardState, state: &mu
         return Ok(());
     };
     let mut tally: Tally = read_row(&tally_row(&entity), state)?.unwrap_or_default();
-    if kind != RowKind::Parked || shard.level() < level::PARKED_REFUSALS {
+    if kind != RowKind::Parked || !shard.apply_level().parks_refusals() {
         tally.bytes += (row.len() + value.len()) as u64;
     }
     match kind {

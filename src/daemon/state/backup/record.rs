@@ -6,13 +6,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::row_kinds::{self, Backup};
-use isx_protocol::activity::{Body, BodyOf, Rejection, Sent};
+use isx_protocol::activity::{Body, Rejection, Sent};
 use isx_protocol::change::{How, Version};
 use isx_protocol::codec::encode;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::CallState;
 use isx_protocol::key::{self, KeyRange, Position, RowKind, message_rest, row_key};
-use isx_protocol::level;
 use isx_protocol::outcome::MessageState;
 use isx_protocol::reservation::Reservation;
 use isx_protocol::schema::index::ENTRY_KEY_BYTES_MAX;
@@ -21,8 +20,9 @@ use isx_protocol::trace::TraceParent;
 
 use super::json;
 use crate::entity::document::head::{Expiry, Head, Remembered, SchemaMark};
+use crate::entity::document::packing::decode_head;
 use crate::entity::handlers::workflow::{self, journal};
-use crate::entity::handlers::{self as queue, Backlog, Header, Kind, Queued};
+use crate::entity::handlers::{self as queue, Backlog, Header, Queued};
 use crate::entity::messages::broadcast::{self, Broadcast};
 use crate::entity::messages::index_updates::{self, PairRow, Pending};
 use crate::entity::messages::message::{self, Filed, Parked, Partner, Source};
@@ -31,7 +31,6 @@ use crate::entity::pools::tentative;
 use crate::entity::schemas::schema::{self, ChildRow};
 use crate::entity::timers::schedule::{self, NamedTimer};
 use crate::entity::timers::timer;
-use crate::entity::write::machine::decode_head;
 use crate::knobs;
 use crate::limits::{HEAD_REQUESTS_MAX, HEAD_VERSIONS_MAX};
 use crate::rows::StateError;
@@ -311,38 +310,6 @@ impl Record {
             Ok(record)
         } else {
             Err(format!("a record of {name} has a value out of range"))
-        }
-    }
-
-    /// The feature level at which all nodes can read its row.
-    pub fn level(&self) -> u32 {
-        let of_body = |body: &Body| match body {
-            Body::Timer { .. } => level::PARKED_REFUSALS,
-            Body::Ask { .. } | Body::Answer { .. } => level::WORKFLOWS,
-            Body::Refused {
-                returned: Some(returned),
-                ..
-            } if matches!(**returned, BodyOf::Timer { .. }) => level::PARKED_REFUSALS,
-            _ => level::BACKUPS,
-        };
-        match &self.data {
-            Data::IndexUpdate { .. } => level::INDEX_UPDATES,
-            Data::Run(_) | Data::RunEntry { .. } | Data::RunSweep { .. } => level::WORKFLOWS,
-            Data::CallDeadline { .. } | Data::NumberedCall { .. } => level::CALL_CONTROL,
-            Data::InboxMessage { queued, .. } => match &queued.kind {
-                Kind::FirstCall => level::UNMARKED_CALLS,
-                Kind::Asked(_) => level::WORKFLOWS,
-                Kind::CallWithDeadline | Kind::Cancelled => level::CALL_CONTROL,
-                Kind::Declarative(letter) => of_body(&letter.body),
-                Kind::Handled { .. } | Kind::Callback => level::BACKUPS,
-            },
-            Data::Parked { message, .. } => of_body(&message.body),
-            Data::Message {
-                body: MessageBody::Inline(body),
-                ..
-            }
-            | Data::SharedBody { body, .. } => of_body(body),
-            _ => level::BACKUPS,
         }
     }
 

@@ -31,7 +31,6 @@ pub struct Salvage {
 const LINE_CHECKSUM: &str = r#","line_checksum":"#;
 
 impl Salvage {
-    #[doc(hidden)]
     pub fn to_line(&self) -> Vec<u8> {
         let mut line = super::json::line(self);
         line.truncate(line.len() - "}\n".len());
@@ -40,7 +39,6 @@ impl Salvage {
     }
 
     /// Salvages of 0.2.0 have no checksum in this line.
-    #[doc(hidden)]
     pub fn fails_checksum(line: &[u8]) -> bool {
         let text = String::from_utf8_lossy(line);
         text.rsplit_once(LINE_CHECKSUM).is_some_and(|(covered, rest)| {
@@ -67,7 +65,6 @@ pub struct SalvagedReplica {
 
 impl SalvagedReplica {
     /// Marks rows that were split off a shard and belong to no replica. The range may reach further than the rows did.
-    #[doc(hidden)]
     pub fn orphan(&mut self, range: KeyRange) {
         (self.shard.range, self.shard.position, self.voters) = (range, (0, 0), Vec::new());
         // The left half's log says nothing about these rows.

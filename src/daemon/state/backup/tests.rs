@@ -1,6 +1,5 @@
 //! Recovery from every combination of earlier states of a pair's two ends.
 use isx_protocol::activity::Body;
-use isx_protocol::error::Code;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::tentative::{Operation, Stage};
@@ -9,7 +8,7 @@ use super::audit::{Audit, Damage};
 use super::manifest::{Manifest, Shard};
 use super::record::{Data, MessageBody, Record};
 use super::salvage::{Plan, Salvage, SalvagedReplica};
-use crate::entity::messages::message::{Parked, Partner, Source};
+use crate::entity::messages::message::{Partner, Source};
 use crate::entity::pools::tentative::Reservation;
 
 fn at(key: &str) -> Position {
@@ -212,56 +211,6 @@ fn each_range_gets_its_newest_source() {
     plan.catalog
         .check_coverage(plan.pieces.iter().map(|piece| &piece.shard.range))
         .unwrap();
-}
-
-#[test]
-fn a_timers_message_needs_level_3_wherever_it_is_stored() {
-    let timer = Body::Timer {
-        name: "t".into(),
-        due_ms: 1,
-        action: "a".into(),
-        params: "{}".into(),
-    };
-    let (code, wall_ms, session, number) = (Code::BadRequest, 0, 0, 0);
-    for (body, level) in [(Body::Delete, 2), (timer, 3)] {
-        let sent = |body| Data::Message {
-            to: at("a"),
-            number,
-            depth: 1,
-            wall_ms,
-            returns: true,
-            trace: None,
-            body: MessageBody::Inline(body),
-        };
-        let returned = Some(Box::new(body.clone().into_returned()));
-        let refusal = Body::Refused {
-            session,
-            number,
-            action: "a".into(),
-            code,
-            reason: String::new(),
-            returned,
-        };
-        let message = Parked {
-            code,
-            reason: String::new(),
-            wall_ms,
-            body: body.clone(),
-        };
-        for data in [
-            sent(body),
-            sent(refusal),
-            Data::Parked {
-                to: at("a"),
-                session,
-                number,
-                message,
-            },
-        ] {
-            let record = record("a", data);
-            assert_eq!(record.level(), level, "{record:?}");
-        }
-    }
 }
 
 /// Repairs in place, where only the entity `lost` has lost writes. The records of the others must not change.

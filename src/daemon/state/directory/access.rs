@@ -3,11 +3,11 @@ use super::Directory;
 use super::rows::put;
 use crate::rows::State;
 use isx_protocol::access_list::{AccessChange, GRANTS_MAX, REVOKED_MAX, SCOPES_BYTES_MAX, UserScope};
+use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::Role;
 use isx_protocol::operator::Told;
 use isx_protocol::request::Response;
-use isx_protocol::{codec, level};
 
 pub(super) const TABLE: u8 = b'A';
 
@@ -78,7 +78,7 @@ impl Directory {
 
     /// Adds the removed users to the list, including those that were removed at level 1.
     pub(super) fn bar_removed_users(&mut self, state: &mut dyn State) {
-        if self.level() < level::ACCESS_LISTS {
+        if !self.apply_level().bars_removed_users() {
             return;
         }
         let before = self.access.removed.len();

@@ -64,7 +64,6 @@ impl Directory {
     }
 
     /// Since when a cluster without any backup should have had one. Unit: ms since 1970.
-    #[doc(hidden)]
     pub fn backup_expected_ms(&self) -> Option<u64> {
         let is_expected = self.last_backup_ms().is_none() && self.backup_max_age_ms().is_some();
         self.backup_health.since_ms.filter(|_| is_expected)
@@ -108,7 +107,6 @@ impl Directory {
     }
 
     /// One finding for each command whose latest run failed.
-    #[doc(hidden)]
     pub fn backup_failures(&self) -> impl Iterator<Item = String> {
         let failures = self.backup_health.failures.iter();
         failures.map(|(command, (wall_ms, error))| {

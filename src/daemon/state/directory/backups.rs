@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use isx_protocol::access_list::key_id;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::generation;
 use isx_protocol::id::Epoch;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::SchemaRecord;
 use isx_protocol::shard_map::{Dropped, MAP_PART_BYTES, ServiceInfo, restored_copies};
 use isx_protocol::standby::StandbyStep;
-use isx_protocol::{generation, level};
 
 use super::birth::{NewService, are_cuts_of, copies_by_node};
 use super::catalog::version_row;
@@ -55,7 +55,7 @@ impl Directory {
                 .collect(),
             schemas: self.schema_records(None),
             unbuilt: map.policy.unbuilt.iter().cloned().collect(),
-            recheck: self.level() < level::QUERIES || self.rebuilds.values().any(|rebuild| rebuild.is_upgrade),
+            recheck: self.rebuilds.values().any(|rebuild| rebuild.is_upgrade),
             users: self.users(None),
             scopes: self.access.scopes.clone(),
             tokens: Vec::from_iter(map.policy.http_tokens.clone()),
@@ -109,13 +109,6 @@ impl Directory {
 
     /// The leader's checks and choices, which apply does not repeat.
     pub fn draft_backup_step(&self, step: Box<DirectoryStep>) -> Result<DirectoryCommand, WireError> {
-        if self.level() < level::BACKUPS {
-            return Err(level::refusal(
-                Code::ProtocolVersion,
-                "restoring or recording a backup",
-                level::BACKUPS,
-            ));
-        }
         match *step {
             DirectoryStep::AddService { restore, service, cuts } => {
                 let mut copies = copies_by_node(&self.map, service.replicas);
@@ -133,51 +126,14 @@ impl Directory {
                     service: Box::new(service),
                 });
             }
-            DirectoryStep::Report { .. } | DirectoryStep::SetMaxAge { .. } if self.level() < level::BACKUP_REPORTS => {
-                return Err(level::refusal(
-                    Code::ProtocolVersion,
-                    "this setting",
-                    level::BACKUP_REPORTS,
-                ));
-            }
-            DirectoryStep::Follow(_) | DirectoryStep::Standby { .. } if self.level() < level::JOURNALS => {
-                return Err(level::refusal(
-                    Code::ProtocolVersion,
-                    "continuous backup",
-                    level::JOURNALS,
-                ));
-            }
-            DirectoryStep::Recovery(_) if self.level() < level::RECOVERY_IN_PLACE => {
-                let feature = "a recovery in place";
-                return Err(level::refusal(Code::ProtocolVersion, feature, level::RECOVERY_IN_PLACE));
-            }
             DirectoryStep::Recovery(step) => return Ok(self.draft_recovery_step(step)),
-            DirectoryStep::SetTokens(_) if self.level() < level::RESTORED_TOKENS => {
-                let feature = "restoring tokens";
-                return Err(level::refusal(Code::ProtocolVersion, feature, level::RESTORED_TOKENS));
-            }
-            DirectoryStep::SetSchemas { ref schemas, .. } => self.check_restored_schemas(schemas)?,
+            DirectoryStep::SetSchemas { ref schemas, .. } => check_restored_schemas(schemas)?,
             DirectoryStep::Standby { ref step, .. } if let StandbyStep::Catalog { schemas, .. } = &**step => {
-                self.check_restored_schemas(schemas)?;
+                check_restored_schemas(schemas)?;
             }
             _ => {}
         }
         Ok(DirectoryCommand::Backup(step))
-    }
-
-    fn check_restored_schemas(&self, schemas: &[SchemaRecord]) -> Result<(), WireError> {
-        for record in schemas {
-            record
-                .schema
-                .parse()
-                .map_err(|error| WireError::new(Code::BadSchema, error.to_string()))?;
-            let needed = record.schema.level();
-            if self.level() < needed {
-                let feature = format!("the schema of {}", record.schema.service);
-                return Err(level::refusal(Code::ProtocolVersion, &feature, needed));
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn begin_rebuilds(&mut self, unbuilt: &[String], recheck: bool, state: &mut dyn State) {
@@ -355,4 +311,9 @@ impl Directory {
         self.changed(state);
         Ok(response)
     }
+}
+
+fn check_restored_schemas(schemas: &[SchemaRecord]) -> Result<(), WireError> {
+    let parsed = schemas.iter().try_for_each(|record| record.schema.parse().map(drop));
+    parsed.map_err(|error| WireError::new(Code::BadSchema, error.to_string()))
 }

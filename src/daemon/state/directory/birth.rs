@@ -271,7 +271,7 @@ impl Directory {
             sealed: None,
             frozen: self
                 .unfinished_restore()
-                .map(|_| isx_protocol::shard_map::Frozen::RESTORING),
+                .map(|_| isx_protocol::shard_map::Frozen::Restoring),
             absorbed: Vec::new(),
             quarantined: Vec::new(),
         }

@@ -13,8 +13,6 @@ use super::rows::{put, remove};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::rows::State;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::legacy;
-use isx_protocol::level;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord, SchemaText};
 use isx_protocol::schema::check::{Schemas, check_all};
@@ -197,16 +195,6 @@ impl Directory {
             return Err(WireError::new(Code::NoService, text));
         }
         let mut command = self.catalog.draft(schemas, allow_breaking, (by, because, wall_ms))?;
-        for record in &command.records {
-            let needed = record.schema.level();
-            if needed > self.level() {
-                return Err(level::refusal(
-                    Code::ProtocolVersion,
-                    &format!("the schema of {}", record.schema.service),
-                    needed,
-                ));
-            }
-        }
         command.indexes = self.draft_indexes(&command, map);
         match self.too_many_schemas(&command) {
             Some(error) => Err(error),
@@ -227,11 +215,9 @@ impl Directory {
             };
             let before = self.catalog.versions(service).last();
             let before = before.and_then(|record| record.schema.parse().ok());
-            if self.level() >= level::QUERIES {
-                let links = isx_protocol::schema::rebuild::outdated_links(before.as_ref(), &schema);
-                wanted.extend(links.into_iter().map(|name| NewService::again(name, over.replicas)));
-            }
-            if self.level() >= level::LASTING_TIMERS && !before.iter().flat_map(Schema::timers).eq(schema.timers()) {
+            let links = isx_protocol::schema::rebuild::outdated_links(before.as_ref(), &schema);
+            wanted.extend(links.into_iter().map(|name| NewService::again(name, over.replicas)));
+            if !before.iter().flat_map(Schema::timers).eq(schema.timers()) {
                 let name = isx_protocol::schema::rebuild::timers_name(service);
                 wanted.push(NewService::again(name, over.replicas));
             }
@@ -295,7 +281,7 @@ impl Directory {
                 // A node that left meanwhile: the schema stands, and the next one that is applied finds the index missing.
                 let _ = self.create_service(index, state);
             }
-            if !legacy::is_active() {
+            if self.entry_level.marks_unbuilt_indexes() {
                 self.index_begins(&index.name, state);
             }
         }

@@ -143,7 +143,6 @@ impl Directory {
     }
 
     /// [`Directory::view_since`] without the nodes and services that have not changed.
-    #[doc(hidden)]
     pub fn changes_since(&self, version: u64, revision: u64) -> MapView {
         if version < self.changes.loaded {
             return MapView {
@@ -160,13 +159,11 @@ impl Directory {
     }
 
     /// Whether nodes get [`Directory::update_for`], and not the whole map.
-    #[doc(hidden)]
     pub fn has_partial_maps(&self) -> bool {
-        self.level() >= isx_protocol::level::PARTIAL_MAPS && is_large(&self.map)
+        is_large(&self.map)
     }
 
     /// What concerns one lane of a large cluster, which has the map up to `version`.
-    #[doc(hidden)]
     pub fn update_for(&self, lane: NodeId, version: u64, revision: u64) -> MapUpdate {
         let (extent, ids) = match self.changes.of_lane(lane, version) {
             Some(ids) => (Extent::Since(version), ids),

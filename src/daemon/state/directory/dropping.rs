@@ -100,7 +100,7 @@ impl Directory {
         for shard in shards.iter().map(|shard| shard.id) {
             if let Some(op) = self.ledger.tasks.get(&shard).map(|task| task.op) {
                 let end = LedgerCommand::End { shard, op };
-                self.ledger.apply(&end, &mut self.next_id, state);
+                self.ledger.apply(&end, self.entry_level, &mut self.next_id, state);
             }
         }
         let is_about = |op: &&isx_protocol::op::Op| {
@@ -115,7 +115,7 @@ impl Directory {
                 result: why.to_owned(),
                 wall_ms: self.wall_ms,
             };
-            self.ledger.apply(&turn, &mut self.next_id, state);
+            self.ledger.apply(&turn, self.entry_level, &mut self.next_id, state);
         }
     }
 
@@ -128,7 +128,7 @@ impl Directory {
             self.changes.forget(id);
             self.put_marks(id, ShardMarks::default(), state);
         }
-        if self.level() >= isx_protocol::level::MONOTONIC_REVISIONS {
+        if self.apply_level().keeps_revisions() {
             // The newest revision may be this service's own.
             self.catalog.dropped_at = self.catalog.revision();
         }
@@ -138,7 +138,7 @@ impl Directory {
         // One later than all schemas: what was judged while this service was there is judged anew.
         let latest = shards.iter().map(|shard| shard.epoch.0).max().unwrap_or(0);
         let mut epoch = Epoch(latest + EPOCHS_UNHEARD_OF);
-        if self.level() >= isx_protocol::level::GENERATIONS {
+        if self.apply_level().starts_generations() {
             epoch = generation::next_epoch(epoch);
         }
         let dropped = Dropped {

@@ -45,6 +45,7 @@ impl Directory {
             let what = format!("{} was given up by `{command}`, and is refused", info.name);
             self.journal.note_own(
                 ClusterEvent::new(self.wall_ms, EventKind::Node, info.id.host(), what),
+                self.entry_level,
                 state,
             );
             self.update_node(

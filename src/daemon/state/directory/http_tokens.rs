@@ -49,7 +49,7 @@ impl Directory {
         hash: TokenHash,
         role: Role,
         ttl_s: u64,
-        by: &str,
+        (by, user): (&str, Option<&str>),
         state: &mut dyn State,
     ) -> Response {
         let bad = |text: String| Response::Error(WireError::new(Code::BadRequest, text));
@@ -76,6 +76,7 @@ impl Directory {
         let token = HttpToken {
             role,
             by: by.to_owned(),
+            user: user.map(str::to_owned),
             made_ms: self.wall_ms,
             ends_ms: self.wall_ms.saturating_add(ttl_ms),
         };

@@ -7,9 +7,9 @@ use crate::rows::State;
 use isx_protocol::audit::{AuditEntry, Outcome};
 use isx_protocol::codec;
 use isx_protocol::events::{ClusterEvent, EVENTS_TOLD_MAX, EventFilter, EventKind};
-use isx_protocol::legacy;
 use isx_protocol::op::Op;
 use isx_protocol::operator::{ShardEvent, ShardEventKind};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::waits::some_of;
 
 /// Of each kind, so that findings that flap push out nothing else. Unit: events.
@@ -36,11 +36,11 @@ impl Journal {
     }
 
     /// A node reports that a finding began or ended. Its text begins with the code.
-    pub(super) fn note_finding(&mut self, entry: &AuditEntry, state: &mut dyn State) {
+    pub(super) fn note_finding(&mut self, entry: &AuditEntry, level: ApplyLevel, state: &mut dyn State) {
         let entry = entry.clone().bounded();
         let (code, what) = entry.about.split_once(' ').unwrap_or(("", &entry.about));
         let event = ClusterEvent::new(entry.wall_ms, EventKind::Finding, code, what);
-        self.note((entry.wall_ms, entry.node.0, entry.number), event, state);
+        self.note((entry.wall_ms, entry.node.0, entry.number), event, level, state);
     }
 
     /// Notes each of these settings whose value has changed.
@@ -48,6 +48,7 @@ impl Journal {
         &mut self,
         (old, new): (Rows<N>, Rows<N>),
         (of, by, wall_ms): (&str, &str, u64),
+        level: ApplyLevel,
         state: &mut dyn State,
     ) {
         for ((name, old), (_, new)) in old.into_iter().zip(new).filter(|(old, new)| old != new) {
@@ -55,20 +56,20 @@ impl Journal {
                 who: by.to_owned(),
                 ..ClusterEvent::new(wall_ms, EventKind::Setting, of, format!("{name}: {old} -> {new}"))
             };
-            self.note_own(event, state);
+            self.note_own(event, level, state);
         }
     }
 
     /// Notes what the directory has done itself.
-    pub(super) fn note_own(&mut self, event: ClusterEvent, state: &mut dyn State) {
+    pub(super) fn note_own(&mut self, event: ClusterEvent, level: ApplyLevel, state: &mut dyn State) {
         let wall_ms = event.wall_ms;
         let same_time = self.events.range((wall_ms, 0, 0)..(wall_ms, 1, 0)).next_back();
         let number = same_time.map_or(0, |((_, _, number), _)| number + 1);
-        self.note((wall_ms, 0, number), event, state);
+        self.note((wall_ms, 0, number), event, level, state);
     }
 
-    fn note(&mut self, name: Name, event: ClusterEvent, state: &mut dyn State) {
-        if legacy::is_active() {
+    fn note(&mut self, name: Name, event: ClusterEvent, level: ApplyLevel, state: &mut dyn State) {
+        if !level.records_events() {
             return;
         }
         let kind = event.kind;

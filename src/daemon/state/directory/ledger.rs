@@ -13,9 +13,9 @@ use crate::rows::State;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{OpId, ReplicaId, RequestId, ShardId};
-use isx_protocol::legacy;
 use isx_protocol::message::CopyRules;
 use isx_protocol::op::*;
+use isx_protocol::released::ApplyLevel;
 
 /// Operations that are over are kept up to this many. Unit: operations.
 const OPS_KEPT: usize = 200;
@@ -146,7 +146,13 @@ impl Ledger {
     }
 
     /// Does the change; the same on every replica. `next_id` gives out ids.
-    pub fn apply(&mut self, command: &LedgerCommand, next_id: &mut u64, state: &mut dyn State) -> LedgerOutcome {
+    pub fn apply(
+        &mut self,
+        command: &LedgerCommand,
+        level: ApplyLevel,
+        next_id: &mut u64,
+        state: &mut dyn State,
+    ) -> LedgerOutcome {
         match command {
             LedgerCommand::Start { op, .. } => self.start(op, next_id, state),
             LedgerCommand::Turn {
@@ -183,7 +189,7 @@ impl Ledger {
                 let Some(known) = self.ops.get_mut(op) else {
                     return no_op(*op);
                 };
-                if known.state.is_over() && !legacy::is_active() {
+                if known.state.is_over() && level.checks_directory_commands() {
                     return is_over(known);
                 }
                 known.pace = *pace;

@@ -5,6 +5,7 @@ use crate::rows::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::level;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 
@@ -12,6 +13,11 @@ impl Directory {
     /// The cluster's level. The directory's own commands are applied by it.
     pub fn level(&self) -> u32 {
         self.level.unwrap_or(level::BASE)
+    }
+
+    /// The rules of that level.
+    pub(crate) fn apply_level(&self) -> ApplyLevel {
+        ApplyLevel::of(self.level())
     }
 
     /// The nodes that may connect and hold replicas.
@@ -27,11 +33,11 @@ impl Directory {
             return Response::Error(WireError::new(Code::UnsafeOp, text));
         }
         if level > self.level() {
-            let lacked_rebuilds = self.level() < level::QUERIES;
+            let lacked_rebuilds = !self.apply_level().rebuilds_derived_data();
             self.level = Some(level);
             put(state, b'f', b"", &level);
             self.bar_removed_users(state);
-            if level >= level::BACKUP_REPORTS {
+            if self.apply_level().expects_backups() {
                 self.backup_health.begin(self.wall_ms, state);
             }
             if lacked_rebuilds {

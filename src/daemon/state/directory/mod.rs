@@ -19,7 +19,6 @@ mod http_tokens;
 mod journal;
 mod lanes;
 pub mod ledger;
-mod legacy;
 mod level;
 mod nodes;
 mod operations;
@@ -60,6 +59,7 @@ use isx_protocol::events::{ClusterEvent, EventKind, FINDING};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::op::{NodeChange, OP_BYTES_MAX};
 use isx_protocol::operator::Order;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::ShardSizes;
 use isx_protocol::shard_map::{MAP_BASE_BYTES_MAX, MapView, SCHEMAS_BYTES_MAX, ShardMap};
@@ -115,6 +115,8 @@ pub struct Directory {
     changes: changes::Changes,
     /// The wall clock of the entry that is being applied. Unit: ms since 1970.
     wall_ms: u64,
+    /// The level of that entry, when it began.
+    entry_level: ApplyLevel,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -250,6 +252,7 @@ impl Directory {
             restored_tokens,
             rechecks,
             wall_ms: 0,
+            entry_level: ApplyLevel::CURRENT,
         })
     }
 
@@ -310,8 +313,18 @@ impl Directory {
 
     /// Does the change; the same on every replica. `wall_ms` is the entry's.
     pub fn apply(&mut self, command: &DirectoryCommand, wall_ms: u64, state: &mut dyn State) -> Response {
-        self.wall_ms = wall_ms;
-        let is_legacy = isx_protocol::legacy::is_active();
+        self.apply_at(command, wall_ms, self.apply_level(), state)
+    }
+
+    /// The same for an entry of this level.
+    pub(crate) fn apply_at(
+        &mut self,
+        command: &DirectoryCommand,
+        wall_ms: u64,
+        level: ApplyLevel,
+        state: &mut dyn State,
+    ) -> Response {
+        (self.wall_ms, self.entry_level) = (wall_ms, level);
         if self.next_id == 0 {
             self.next_id = FIRST_ALLOCATED_ID;
         }
@@ -319,13 +332,15 @@ impl Directory {
             return Response::Error(WireError::new(Code::NotServing, NOT_FOUNDED));
         }
         // The node that admitted the command may have a bug, and a stored command is permanent.
-        if !is_legacy
+        if level.checks_directory_commands()
             && command.asked_outside()
             && let Err(error) = text::check(command)
         {
             return Response::Error(error);
         }
-        if !is_legacy && let Some(error) = self.too_much(command) {
+        if level.checks_directory_commands()
+            && let Some(error) = self.too_much(command)
+        {
             return Response::Error(error);
         }
         let response = match command {
@@ -375,7 +390,7 @@ impl Directory {
             DirectoryCommand::GiveUp(nodes) => self.give_up(nodes, state),
             DirectoryCommand::SetLanes { host, count, lost } => self.set_lanes(*host, *count, lost, state),
             DirectoryCommand::Level { level, fenced } => self.raise_level(*level, fenced, state),
-            DirectoryCommand::Register(node) if is_legacy && node.id.0 == 0 => {
+            DirectoryCommand::Register(node) if !level.separates_join_from_registration() && node.id.0 == 0 => {
                 self.legacy_join(node, state);
                 Response::Asked
             }
@@ -393,7 +408,7 @@ impl Directory {
             DirectoryCommand::Audit(entries) => {
                 for entry in entries.iter().take(AUDIT_REPORT_MAX) {
                     match entry.call == FINDING {
-                        true => self.journal.note_finding(entry, state),
+                        true => self.journal.note_finding(entry, self.entry_level, state),
                         false => self.audit.add(std::slice::from_ref(entry), state),
                     }
                 }
@@ -401,7 +416,8 @@ impl Directory {
             }
             DirectoryCommand::SetSettings { settings, by } => {
                 let rows = (self.ledger.settings.rows(), settings.rows());
-                self.journal.note_settings(rows, ("cluster", by, wall_ms), state);
+                self.journal
+                    .note_settings(rows, ("cluster", by, wall_ms), self.entry_level, state);
                 self.change_ledger(&LedgerCommand::Set(settings.clone()), state)
             }
             DirectoryCommand::ExpireMarks => {
@@ -422,7 +438,7 @@ impl Directory {
                 Response::Asked
             }
         };
-        if !is_legacy {
+        if level.records_events() {
             self.past.note_orders(command, &response, &self.ledger, wall_ms, state);
         }
         // These are the frequent commands, and none of them changes a node or a service.
@@ -448,8 +464,12 @@ impl Directory {
             let before = service.rows();
             (service.replicas, service.sizes) = (replicas, sizes);
             put(state, b'v', name.as_bytes(), service);
-            self.journal
-                .note_settings((before, service.rows()), (name, "", self.wall_ms), state);
+            self.journal.note_settings(
+                (before, service.rows()),
+                (name, "", self.wall_ms),
+                self.entry_level,
+                state,
+            );
             self.history.add(format!("service {name} was set"), self.wall_ms, state);
             self.changed(state);
         }
@@ -468,8 +488,11 @@ impl Directory {
 
     /// A change of what a plan is about.
     fn configured(&mut self, text: String, state: &mut dyn State) {
-        self.journal
-            .note_own(ClusterEvent::new(self.wall_ms, EventKind::Setting, "", &text), state);
+        self.journal.note_own(
+            ClusterEvent::new(self.wall_ms, EventKind::Setting, "", &text),
+            self.entry_level,
+            state,
+        );
         self.history.add(text, self.wall_ms, state);
         self.changed(state);
     }

@@ -7,7 +7,6 @@ use crate::rows::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{NodeId, OpId};
-use isx_protocol::legacy;
 use isx_protocol::member::{GIVEN_UP_STORE, is_same_address};
 use isx_protocol::op::{Goal, Intent, NodeChange, OpState};
 use isx_protocol::request::Response;
@@ -31,7 +30,7 @@ impl Directory {
         node.name = known.name.clone();
         node.zone = known.zone.clone();
         // The leader proposed this from what it had applied. An operator's change may lie before it in the log.
-        if !legacy::is_active() {
+        if self.entry_level.separates_join_from_registration() {
             node.overlay = known.overlay.clone();
         }
         if known.membership == Membership::Pending {
@@ -62,8 +61,8 @@ impl Directory {
                 && is_same_address(&other.address, &node.address)
         };
         let mut others = self.map.nodes.values().filter(is_there);
-        let is_inherited = self.level() >= isx_protocol::level::CHAINED_REPLACEMENTS
-            && others.clone().any(|other| Some(other.id) == replaced);
+        let is_inherited =
+            self.apply_level().chains_replacements() && others.clone().any(|other| Some(other.id) == replaced);
         others.find(|other| !is_inherited && Some(other.id) != replaced)
     }
 
@@ -78,7 +77,7 @@ impl Directory {
         }
     }
 
-    pub(super) fn update_node(&mut self, info: NodeInfo, state: &mut dyn State) {
+    pub(crate) fn update_node(&mut self, info: NodeInfo, state: &mut dyn State) {
         if self.map.nodes.get(&info.id) != Some(&info) {
             self.put_node(info, state);
             self.changed(state);
@@ -97,7 +96,7 @@ impl Directory {
             let text = format!("{node} is no member of this cluster; nothing was changed");
             return Response::Error(WireError::new(Code::NoSuchNode, text));
         };
-        if !legacy::is_active()
+        if self.entry_level.checks_directory_commands()
             && let Err(why) = change.check()
         {
             let text = format!("{why}; nothing was changed");
@@ -125,7 +124,7 @@ impl Directory {
                         result,
                         wall_ms,
                     };
-                    self.ledger.apply(&turn, &mut self.next_id, state);
+                    self.ledger.apply(&turn, self.entry_level, &mut self.next_id, state);
                 }
                 if leaving == (info.membership == Membership::Leaving) {
                     info.overlay.intent = Intent::Stay;
@@ -180,7 +179,7 @@ impl Directory {
                 result: format!("{node} holds nothing and is no member any more"),
                 wall_ms,
             };
-            self.ledger.apply(&turn, &mut self.next_id, state);
+            self.ledger.apply(&turn, self.entry_level, &mut self.next_id, state);
         }
         Response::Asked
     }
@@ -211,6 +210,7 @@ impl Directory {
         if let Some(told) = told_of_node(self.map.nodes.get(&node.id), &node) {
             self.journal.note_own(
                 ClusterEvent::new(self.wall_ms, EventKind::Node, node.id.host(), &told),
+                self.entry_level,
                 state,
             );
             self.history.add(told, self.wall_ms, state);

@@ -26,7 +26,7 @@ impl Directory {
             LedgerCommand::Turn { op, .. } | LedgerCommand::SetPace { op, .. } => states(&self.ledger, *op),
             _ => None,
         };
-        let outcome = self.ledger.apply(command, &mut self.next_id, state);
+        let outcome = self.ledger.apply(command, self.entry_level, &mut self.next_id, state);
         if self.next_id != before {
             self.save_counters(state);
         }

@@ -9,7 +9,6 @@ use isx_protocol::op::Scope;
 use isx_protocol::operator::{MUTES_MAX, MarkChange, Mute, Order, Policy, SKIPS_MAX, ShardMarks, SkippedEntry, Told};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
-use isx_protocol::token::HttpToken;
 
 /// Rules at most. Unit: rules.
 const RULES_MAX: usize = 256;
@@ -90,7 +89,8 @@ impl Directory {
             Order::SetRouter(settings) => {
                 if self.map.policy.router != *settings {
                     let rows = (self.map.policy.router.rows(), settings.rows());
-                    self.journal.note_settings(rows, ("router", by, self.wall_ms), state);
+                    self.journal
+                        .note_settings(rows, ("router", by, self.wall_ms), self.entry_level, state);
                     put(state, b'p', b"", settings);
                     self.map.policy.router = *settings;
                     self.changed(state);
@@ -118,14 +118,16 @@ impl Directory {
             Order::Access(change) => self.change_access(change, by, state).unwrap_or_else(Response::Error),
             Order::CreateReplacementToken { old, token } => self.invite_successor(*old, token, by, state),
             Order::CreateToken(new) => self.create_token(new, by, state),
-            Order::CreateHttpToken { hash, role, ttl_s } => self.create_http_token(*hash, *role, *ttl_s, by, state),
+            Order::CreateHttpToken { hash, role, ttl_s } => {
+                self.create_http_token(*hash, *role, *ttl_s, (by, None), state)
+            }
             Order::CreateUserToken {
                 hash,
                 user,
                 role,
                 ttl_s,
             } => match self.token_role(user, *role) {
-                Ok(role) => self.create_http_token(*hash, role, *ttl_s, &HttpToken::attribution(by, user), state),
+                Ok(role) => self.create_http_token(*hash, role, *ttl_s, (by, Some(user)), state),
                 Err(error) => Response::Error(error),
             },
             // The leader acts on it without a log entry, which older replicas could not decode.

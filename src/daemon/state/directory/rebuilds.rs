@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use super::Directory;
 use super::rows::{put, remove};
 use crate::rows::State;
-use isx_protocol::level;
 use isx_protocol::schema::index;
 use isx_protocol::schema::rebuild::{Cursor, IndexState, outdated_links};
 
@@ -23,7 +22,7 @@ pub struct Rebuild {
 impl Directory {
     /// The caller must raise the directory's version afterwards.
     pub(super) fn begin_rebuild(&mut self, name: &str, is_upgrade: bool, state: &mut dyn State) {
-        if self.level() >= level::QUERIES {
+        if self.apply_level().rebuilds_derived_data() {
             let rebuild = Rebuild {
                 number: self.map.version,
                 cursor: Cursor::default(),

@@ -97,7 +97,7 @@ impl Directory {
         }
         for (range, epoch, nodes) in shards {
             let new = ShardDescriptor {
-                frozen: Some(Frozen::RESTORING),
+                frozen: Some(Frozen::Restoring),
                 ..self.new_shard(range.clone(), *epoch, nodes)
             };
             let overlapping = self.map.overlapping(&new);

@@ -65,7 +65,7 @@ impl Directory {
             self.put_node(namesake, state);
         }
         // If the old node is a successor that never started, the new one also replaces its predecessor.
-        let follows_chains = self.level() >= isx_protocol::level::CHAINED_REPLACEMENTS;
+        let follows_chains = self.apply_level().chains_replacements();
         for successor in self.replacements.values_mut() {
             if follows_chains && *successor == Successor::Joined(old) {
                 *successor = Successor::Joined(new.id);

@@ -1,13 +1,12 @@
 //! Shards in the directory: what their leaders report of them.
-use super::legacy::describe_change;
 use super::past::{News, planned};
 use super::rows::{put, remove};
 use super::{Directory, FIRST_ALLOCATED_ID};
 use crate::limits::FOUNDING_SHARDS_MAX;
+use crate::released::directory::describe_change;
 use crate::rows::State;
 use isx_protocol::generation::is_recovery_epoch;
 use isx_protocol::id::Epoch;
-use isx_protocol::legacy;
 use isx_protocol::operator::ShardMarks;
 use isx_protocol::shard_map::ShardDescriptor;
 
@@ -23,7 +22,6 @@ impl Directory {
     ///
     /// Founding shards are numbered from 1, and can reach past the first allocated id. Merges and drops hide how many there were,
     /// so this uses all evidence. `founded` is their number according to this node's configuration.
-    #[doc(hidden)]
     pub fn ids_to_skip(&self, founded: u64) -> u32 {
         let next_id = self.next_id.max(FIRST_ALLOCATED_ID);
         if next_id > FOUNDING_SHARDS_MAX as u64 {
@@ -42,7 +40,12 @@ impl Directory {
     pub(super) fn learn_shards(&mut self, shards: &[ShardDescriptor], state: &mut dyn State) -> bool {
         let mut sorted: Vec<&ShardDescriptor> = shards.iter().collect();
         // What was split before what came of it: a part that comes first pushes the whole out of the map.
-        sorted.sort_by_key(|shard| (shard.epoch, self.map.shard(shard.id).is_none() && !legacy::is_active()));
+        sorted.sort_by_key(|shard| {
+            (
+                shard.epoch,
+                self.map.shard(shard.id).is_none() && self.entry_level.tracks_parents(),
+            )
+        });
         let mut news = false;
         for shard in sorted {
             let mut others = self.map.overlapping(shard);
@@ -62,14 +65,14 @@ impl Directory {
             // Remembered even where it overlaps with an older view of a neighbour: that view is out of date and its
             // leader will report.
             if self.map.learn_shard(shard) {
-                let change = match legacy::is_active() {
-                    true => describe_change(heard.before, shard),
-                    false => planned(&heard, self.wall_ms),
+                let change = match self.entry_level.records_events() {
+                    true => planned(&heard, self.wall_ms),
+                    false => describe_change(heard.before, shard),
                 };
                 if let Some(told) = change {
                     self.history.add(told, self.wall_ms, state);
                 }
-                if !legacy::is_active() {
+                if self.entry_level.records_events() {
                     self.past.learn_shard(&heard, &self.ledger, self.wall_ms, state);
                 }
                 self.inherit_marks(parent.as_ref(), shard, state);
@@ -90,7 +93,7 @@ impl Directory {
     /// left neighbour of the same epoch, which a split gives to both. What a service began with is no part.
     fn parent_of(&self, part: &ShardDescriptor) -> Option<ShardDescriptor> {
         let is_first = part.epoch <= self.map.first_epoch(part.range.service()) || is_recovery_epoch(part.epoch);
-        if is_first && !legacy::is_active() {
+        if is_first && self.entry_level.tracks_parents() {
             return None;
         }
         let is_left = |left: &&ShardDescriptor| left.range.end == part.range.start && left.epoch == part.epoch;

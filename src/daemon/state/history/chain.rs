@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::row::{self, EntryRow, Replaced};
 use crate::entity::document::head::Head;
+use crate::entity::document::packing::decode_head;
 use crate::entity::document::past;
-use crate::entity::write::machine::decode_head;
 use crate::rows::{State, StateError};
 use isx_protocol::change::{Cause, Change};
 use isx_protocol::generation::is_first_version;

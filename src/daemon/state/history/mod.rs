@@ -21,7 +21,6 @@ use crate::shard::ShardState;
 use isx_protocol::history::wire::ShardHistory;
 use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::key::Position;
-use isx_protocol::level;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryCommand {
@@ -56,7 +55,7 @@ pub struct HistoryTrim {
 impl ShardState {
     /// `None` if history was never turned on.
     pub fn retained(&self) -> Option<&ShardHistory> {
-        self.clients.extension.history.as_deref()
+        self.extension.history.as_deref()
     }
 
     pub fn keeps_history(&self) -> bool {
@@ -74,15 +73,15 @@ impl ShardState {
     }
 
     pub(crate) fn edit_history(&mut self, edit: impl FnOnce(&mut ShardHistory)) {
-        self.clients.extension.history.as_deref_mut().map(edit);
+        self.extension.history.as_deref_mut().map(edit);
     }
 
     pub(crate) fn set_history(&mut self, setting: u64, keep_ms: u64, wall_ms: u64) {
         let (was_on, is_unwritten) = (self.keeps_history(), self.history == 0);
-        if self.level() < level::HISTORY || self.retained().is_some_and(|history| history.setting >= setting) {
+        if !self.apply_level().retains_history() || self.retained().is_some_and(|history| history.setting >= setting) {
             return;
         }
-        let history = self.clients.extension.history.get_or_insert_default();
+        let history = self.extension.history.get_or_insert_default();
         if !was_on && !is_unwritten {
             history.since_ms = wall_ms;
         }
@@ -123,7 +122,7 @@ impl ShardState {
         let [own, taken] = [&*self, right].map(|shard| shard.retained().copied().unwrap_or_default());
         let newer = if taken.setting > own.setting { taken } else { own };
         let complete_since = |part: ShardHistory| if part.keep_ms > 0 { part.since_ms } else { wall_ms };
-        self.clients.extension.history = Some(Box::new(ShardHistory {
+        self.extension.history = Some(Box::new(ShardHistory {
             since_ms: complete_since(own).max(complete_since(taken)),
             is_shortened: own.is_shortened || taken.is_shortened,
             revision: own.revision.max(taken.revision),

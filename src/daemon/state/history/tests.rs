@@ -103,7 +103,7 @@ fn a_pass_removes_what_is_old_and_the_start_of_what_is_too_large() {
 fn a_merge_takes_the_newer_setting_and_the_later_reach() {
     let shard = |setting: Option<(u64, u64)>| {
         let mut shard = ShardState::from_meta(&empty_meta(ShardId(1)));
-        (shard.clients.extension.level, shard.history) = (3, 9);
+        (shard.extension.level, shard.history) = (3, 9);
         if let Some((setting, wall_ms)) = setting {
             shard.set_history(setting, 1_000 * setting, wall_ms);
         }

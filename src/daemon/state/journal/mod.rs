@@ -75,7 +75,7 @@ fn remove_rows(journal: &mut Journal, mut budget: u64, end_of: impl Fn(&Segment)
 
 impl ShardState {
     pub fn journal(&self) -> Option<&Journal> {
-        self.clients.extension.journal.as_deref()
+        self.extension.journal.as_deref()
     }
 
     /// Zero if the shard has never had a journal.
@@ -96,7 +96,7 @@ impl ShardState {
     /// Takes in an entry's stamp. A sealed shard does not change, and a restore is followed by a new base.
     pub(crate) fn take_stamp(&mut self, stamp: Stamp) {
         if self.shard.sealed.is_none() && !self.shard.is_restoring() {
-            let journal = self.clients.extension.journal.get_or_insert_default();
+            let journal = self.extension.journal.get_or_insert_default();
             raise(journal, stamp, self.history);
         }
     }
@@ -104,7 +104,7 @@ impl ShardState {
     /// Stores an entry's journal rows.
     pub(crate) fn append_to_journal(&mut self, values: Vec<Bytes>, rows: &mut dyn State) {
         let (start, mut total) = (&self.shard.range.start, self.journal_bytes());
-        let Some(journal) = self.clients.extension.journal.as_deref_mut() else {
+        let Some(journal) = self.extension.journal.as_deref_mut() else {
             return;
         };
         for value in values {
@@ -133,7 +133,7 @@ impl ShardState {
 
     /// Lets each entry remove some rows of ended recordings, so that they go even without a collector.
     pub(crate) fn clean_journal(&mut self, rows: &mut dyn State) {
-        let journal = self.clients.extension.journal.as_deref_mut();
+        let journal = self.extension.journal.as_deref_mut();
         if let Some(journal) = journal.filter(|_| self.shard.sealed.is_none()) {
             remove_rows(journal, CLEANUP_ROWS_MAX, |_| 0, rows);
         }
@@ -141,7 +141,7 @@ impl ShardState {
 
     /// Applies `Command::Journal` to a shard that is not sealed. Returns the number of rows that remain.
     pub(crate) fn change_journal(&mut self, command: &JournalCommand, rows: &mut dyn State) -> u64 {
-        let Some(own) = self.clients.extension.journal.as_deref_mut() else {
+        let Some(own) = self.extension.journal.as_deref_mut() else {
             return 0;
         };
         match command {
@@ -165,7 +165,7 @@ impl ShardState {
 
     /// After a split, each half keeps the segments that start in its range.
     pub(crate) fn restrict_journal(&mut self) {
-        if let Some(journal) = &mut self.clients.extension.journal {
+        if let Some(journal) = &mut self.extension.journal {
             let range = &self.shard.range;
             journal.segments.retain(|segment| range.contains(&segment.start));
         }
@@ -177,7 +177,7 @@ impl ShardState {
             return;
         };
         let mut taken = right.journal().cloned().unwrap_or_default();
-        let own = self.clients.extension.journal.get_or_insert_default();
+        let own = self.extension.journal.get_or_insert_default();
         raise(&mut taken, stamp, right.history);
         raise(own, stamp, self.history);
         own.is_complete &= taken.is_complete;

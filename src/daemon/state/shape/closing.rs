@@ -2,7 +2,7 @@
 use std::ops::ControlFlow;
 
 use crate::command::Command;
-use crate::entity::write::machine;
+use crate::entity::document::packing;
 use crate::row_kinds::{self, BlocksDrop};
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
@@ -55,7 +55,7 @@ fn what_is_left(shard: &ShardDescriptor, state: &dyn State) -> Result<Option<Wir
         let what = match RowKind::of(kind).map(|kind| row_kinds::describe(kind).blocks_drop) {
             None | Some(BlocksDrop::No) => return ControlFlow::Continue(()),
             Some(BlocksDrop::Yes(what)) => what,
-            Some(BlocksDrop::IfExists(what)) => match machine::decode_head(row, value) {
+            Some(BlocksDrop::IfExists(what)) => match packing::decode_head(row, value) {
                 Ok(head) if head.exists => what,
                 Ok(_) => return ControlFlow::Continue(()),
                 Err(error) => {

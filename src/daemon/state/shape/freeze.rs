@@ -15,10 +15,10 @@ pub fn restoring(shard: &ShardDescriptor) -> Option<WireError> {
 
 /// The refusal of a write, where the shard is frozen at this moment of its clock.
 pub fn refusal(shard: &ShardDescriptor, shard_time_ms: u64) -> Option<WireError> {
-    let left_ms = shard.frozen?.until_ms.saturating_sub(shard_time_ms);
-    if left_ms == 0 || shard.is_restoring() {
+    let Frozen::ByOperator { until_ms, .. } = shard.frozen? else {
         return restoring(shard);
-    }
+    };
+    let left_ms = until_ms.checked_sub(shard_time_ms).filter(|&left_ms| left_ms > 0)?;
     let text = format!(
         "an operator has frozen {} for {} s more: it takes no writes; nothing was changed",
         shard.id,
@@ -34,7 +34,7 @@ pub(crate) fn apply(state: &mut ShardState, for_ms: u64, wall_ms: u64) -> Result
     if let Some(error) = busy(&state.shard).or_else(|| restoring(&state.shard)) {
         return Err(error);
     }
-    let frozen = (for_ms > 0).then(|| Frozen {
+    let frozen = (for_ms > 0).then(|| Frozen::ByOperator {
         until_ms: state.clock.now_ms().saturating_add(for_ms),
         ends_ms: wall_ms.saturating_add(for_ms),
     });

@@ -23,6 +23,7 @@ impl ShardState {
             shard: meta.shard.clone(),
             clock: meta.clock.clone(),
             clients: meta.clients.clone(),
+            extension: meta.extension.clone(),
             schema: meta.schema.clone(),
             rules: None,
             entities: meta.entities,
@@ -39,6 +40,7 @@ impl ShardState {
             shard,
             clock,
             clients,
+            extension,
             entities,
             bytes,
             schema,
@@ -48,6 +50,7 @@ impl ShardState {
             shard,
             clock,
             clients,
+            extension,
             entities,
             bytes,
             schema,
@@ -66,6 +69,7 @@ impl ShardState {
             shard,
             clock,
             clients,
+            extension,
             entities,
             bytes,
             schema,
@@ -75,6 +79,7 @@ impl ShardState {
             shard,
             clock,
             clients,
+            extension,
             schema,
             rules: None,
             entities,
@@ -91,6 +96,7 @@ impl ShardState {
             shard,
             clock,
             clients,
+            extension,
             schema,
             rules: _,
             entities,
@@ -103,6 +109,7 @@ impl ShardState {
             shard: shard.clone(),
             clock: clock.clone(),
             clients: clients.clone(),
+            extension: extension.clone(),
             entities: *entities,
             bytes: *bytes,
             schema: schema.clone(),
@@ -117,7 +124,8 @@ impl ShardState {
         let Self {
             shard,
             clock,
-            clients,
+            clients: _,
+            extension,
             schema: _,
             rules: _,
             entities,
@@ -133,7 +141,7 @@ impl ShardState {
             epoch: shard.epoch,
             position,
             clock: clock.clone(),
-            floors: clients.extension.floors,
+            floors: extension.floors,
             entities: *entities,
             loaded: load::loaded(self),
             paused_ms: 0,
@@ -145,7 +153,8 @@ impl ShardState {
         let Self {
             shard: _,
             clock,
-            clients,
+            clients: _,
+            extension,
             schema: _,
             rules: _,
             entities,
@@ -157,7 +166,7 @@ impl ShardState {
         noted.clear();
         SavePoint {
             clock: clock.clone(),
-            extension: clients.extension.clone(),
+            extension: extension.clone(),
             entities: *entities,
             bytes: *bytes,
             history: *history,
@@ -173,7 +182,7 @@ impl ShardState {
             history,
         } = saved;
         self.clock = clock;
-        self.clients.extension = extension;
+        self.extension = extension;
         self.clients.restore(std::mem::take(&mut self.noted));
         (self.entities, self.bytes, self.history) = (entities, bytes, history);
         self.recount = None;

@@ -14,12 +14,14 @@ pub(crate) use self::copies::SavePoint;
 use crate::entity::document::reclaim::{self, Criteria};
 use crate::entity::write::context::Context;
 use crate::limits::REQUEST_DEDUP;
+use crate::released;
 use crate::rows::{State, StateError};
 use isx_protocol::client_record::{ClientRecords, RecordBefore};
+use isx_protocol::extension::ShardExtension;
 use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::key::{KeyOrder, Position};
-use isx_protocol::level;
 use isx_protocol::reclaim::{Floors, Residue};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
 use isx_protocol::schema::index;
 use isx_protocol::shard_clock::ShardClock;
@@ -31,8 +33,10 @@ pub struct ShardState {
     pub shard: ShardDescriptor,
     /// The shard's own clock.
     pub clock: ShardClock,
-    /// Which requests each client has had answered. Its extension holds the level, the floors and the residue.
+    /// Which requests each client has had answered.
     pub clients: ClientRecords,
+    /// The level, the floors, the residue, the journal and the retained history.
+    pub extension: ShardExtension,
     /// What the shard's writes are judged by.
     pub schema: Bundle,
     /// `schema`, parsed when it is first needed.
@@ -62,24 +66,29 @@ impl ShardState {
 
     /// The feature level by which the next entry is applied.
     pub fn level(&self) -> u32 {
-        self.clients.extension.level
+        self.extension.level
+    }
+
+    /// The rules of that level.
+    pub fn apply_level(&self) -> ApplyLevel {
+        ApplyLevel::of(self.level())
     }
 
     /// Whether a cut has changed it as a shard of a standby that is not promoted yet.
     pub fn is_standby(&self) -> bool {
-        self.clients.extension.standby_round > 0
+        self.extension.standby_round > 0
     }
 
     /// Where a key without rows starts.
     pub fn floors(&self) -> Floors {
-        self.clients.extension.floors
+        self.extension.floors
     }
 
     /// The lowest valid ticket, or `None` if the shard has entity tickets. An index does, because its sessions close at once, which would
     /// invalidate shard tickets while senders still use them.
     pub(crate) fn ticket_floor(&self) -> Option<u64> {
         let has_shard_tickets =
-            self.level() >= level::SHARD_TICKETS && index::parts(self.shard.range.service()).is_none();
+            self.apply_level().has_shard_tickets() && index::parts(self.shard.range.service()).is_none();
         has_shard_tickets.then(|| self.floors().closed)
     }
 
@@ -91,28 +100,26 @@ impl ShardState {
     /// Invalidates the shard tickets up to `bound`.
     pub(crate) fn revoke_tickets(&mut self, bound: u64) {
         if let Some(floor) = self.ticket_floor() {
-            self.clients.extension.floors.closed = floor.max(bound.saturating_add(1));
+            self.extension.floors.closed = floor.max(bound.saturating_add(1));
         }
     }
 
     pub fn residue(&self) -> Residue {
-        self.clients.extension.residue
+        self.extension.residue
     }
 
     pub(crate) fn add_residue(&mut self, change: Residue) {
-        if self.level() >= level::RECLAIMING {
-            self.clients.extension.residue += change;
+        if self.apply_level().reclaims() {
+            self.extension.residue += change;
         }
     }
 
     /// Applies `Command::Level`. A sealed shard does not change, because a merge takes its replicas at different indexes.
     pub(crate) fn raise_level(&mut self, level: u32) {
-        let before = self.level();
-        if level > before && self.shard.sealed.is_none() {
-            self.clients.extension.level = level;
-            // Level 1 does not count the residue of writes.
-            let has_writes = self.history > isx_protocol::generation::origin(self.history);
-            if before < level::EXACT_TOTALS && (has_writes || level::may_have_been_split(&self.shard)) {
+        let before = self.apply_level();
+        if level > self.level() && self.shard.sealed.is_none() {
+            self.extension.level = level;
+            if !before.recounts_totals() && released::shard::needs_recount(self) {
                 self.start_recount();
             }
         }
@@ -202,7 +209,7 @@ impl ShardState {
         deleted_before_ms: u64,
         state: &mut dyn State,
     ) -> Result<u64, StateError> {
-        if self.shard.sealed.is_some() || self.level() < level::RECLAIMING {
+        if self.shard.sealed.is_some() || !self.apply_level().reclaims() {
             return Ok(0);
         }
         let criteria = Criteria {
@@ -212,7 +219,7 @@ impl ShardState {
             has_history: self.retained().is_some(),
         };
         let done = reclaim::apply(rows, &self.shard.range, &criteria, state)?;
-        self.clients.extension.floors.raise(done.floors);
+        self.extension.floors.raise(done.floors);
         self.add_residue(done.residue);
         Ok(done.residue.deleted.unsigned_abs())
     }

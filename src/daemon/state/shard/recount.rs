@@ -7,15 +7,14 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::ShardState;
+use crate::entity::document::packing::decode_current;
 use crate::entity::document::subject::residue;
 use crate::entity::handlers::workflow;
-use crate::entity::write::machine::decode_current;
 use crate::history;
 use crate::rows::{RowVisitor, State, StateError};
 use crate::slice::Slice;
 use isx_protocol::history::wire::KEY_SPACE;
 use isx_protocol::key::{RowKind, split_row_key};
-use isx_protocol::level;
 use isx_protocol::reclaim::Residue;
 
 /// What visiting a row costs beyond its value. Unit: bytes.
@@ -60,11 +59,11 @@ impl Recount {
 impl ShardState {
     /// Whether the totals are estimates that this replica will correct.
     pub fn needs_recount(&self) -> bool {
-        self.clients.extension.needs_recount
+        self.extension.needs_recount
     }
 
     pub(super) fn start_recount(&mut self) {
-        self.clients.extension.needs_recount = self.level() >= level::EXACT_TOTALS;
+        self.extension.needs_recount = self.apply_level().recounts_totals();
         self.recount = None;
     }
 
@@ -104,8 +103,8 @@ impl ShardState {
             Some(next) => self.recount = Some(Recount { next, ..recount }),
             None => {
                 (self.entities, self.bytes) = (recount.entities, recount.bytes);
-                self.clients.extension.needs_recount = false;
-                self.clients.extension.residue = recount.residue;
+                self.extension.needs_recount = false;
+                self.extension.residue = recount.residue;
                 self.edit_history(|history| history.bytes = recount.history_bytes);
             }
         }

@@ -2,7 +2,6 @@
 use super::ShardState;
 use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::KeyRange;
-use isx_protocol::level;
 use isx_protocol::shard_map::{ABSORBED_KEPT, ShardDescriptor};
 
 impl ShardState {
@@ -22,6 +21,7 @@ impl ShardState {
             shard,
             clock,
             clients,
+            extension,
             schema,
             rules: _,
             entities: _,
@@ -45,6 +45,7 @@ impl ShardState {
                 quarantined: shard.quarantined.clone(),
             },
             clients: clients.clone(),
+            extension: extension.clone(),
             schema: schema.clone(),
             rules: None,
             entities,
@@ -65,6 +66,7 @@ impl ShardState {
             shard,
             clock,
             clients,
+            extension,
             schema,
             rules: _,
             entities: _,
@@ -77,8 +79,8 @@ impl ShardState {
         self.widen(shard);
         self.add_totals(right);
         self.merge_level(right);
-        self.clients.extension.floors.raise(clients.extension.floors);
-        self.add_residue(clients.extension.residue);
+        self.extension.floors.raise(extension.floors);
+        self.add_residue(extension.residue);
         self.clock.take_over(clock, &shard.range.start);
         self.clients.take_over(clients, self.clock.now_ms());
         if schema.revision > self.schema.revision {
@@ -101,7 +103,7 @@ impl ShardState {
         self.entities -= half.0;
         self.bytes -= half.1;
         self.edit_history(|history| history.bytes = history.bytes.div_ceil(2));
-        self.clients.extension.residue = self.residue().map(|count| count / 2);
+        self.extension.residue = self.residue().map(|count| count / 2);
         self.start_recount();
         half
     }
@@ -109,7 +111,7 @@ impl ShardState {
     /// A merged shard has the higher level of its parts: that level is active in the cluster, and reads the rows of all lower ones.
     fn merge_level(&mut self, taken: &Self) {
         self.raise_level(taken.level());
-        if self.needs_recount() || taken.needs_recount() || taken.level() < level::EXACT_TOTALS {
+        if self.needs_recount() || taken.needs_recount() || !taken.apply_level().recounts_totals() {
             self.start_recount();
         }
     }

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use super::Rows;
 use crate::entity::messages::message::*;
 use crate::entity::schemas::schema::{BySchema, ChildRow, child_rest};
+use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::effects::Rules;
-use crate::entity::write::machine::{self, Context, Delta};
+use crate::entity::write::machine;
 use crate::limits::OUTBOX_ENTITY_MAX;
 use crate::rows::State;
 use isx_protocol::activity::{ActivityAction, Body};
@@ -120,7 +121,16 @@ pub(crate) fn run(rows: &mut Rows, rules: &dyn Rules, id: u64, change: Change) -
         change,
     };
     rows.begin();
-    let outcome = machine::apply(&write, context(id), rules, rows, &mut Delta::default()).ok()?;
+    let outcome = machine::apply(
+        &write,
+        false,
+        context(id),
+        rules,
+        &|_| false,
+        rows,
+        &mut Delta::default(),
+    )
+    .ok()?;
     Some(outcome.map(|_| rows.made()).map_err(|error| error.code))
 }
 

@@ -9,7 +9,7 @@
 //! directory that has neither of its files.
 //!
 //! A node alone cannot tell which log entries are committed, so it applies none and drops none. It marks them, and the core applies
-//! marked entries by the rules in [`isx_protocol::legacy`].
+//! marked entries by the rules in [`isx_protocol::released`].
 mod copy;
 mod overlay;
 mod tables;

@@ -92,6 +92,7 @@ impl Reader<'_> {
             log_from: self.field()?,
             clock: self.field()?,
             clients: Default::default(),
+            extension: Default::default(),
             entities: self.field()?,
             bytes: self.field()?,
             written_off: self.field()?,

@@ -159,10 +159,6 @@ impl Memtable {
         self.arena.row(slot.place)
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.slots().count()
-    }
-
     fn within<'m>(&'m self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = &'m Slot> + use<'m> {
         let slots = self.numbers(start, end).map(|number| &self.slots[number as usize]);
         slots.filter(|slot| !slot.is_void())

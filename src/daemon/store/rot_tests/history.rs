@@ -14,9 +14,10 @@ use crate::runs::Sizes;
 use crate::snapshot::area::Area;
 use crate::tests::{CHECK, batch, meta, row_of, staged, write};
 use crate::wal::segments::Segments;
-use crate::{FileKind, Merged, Opened, Recovered, WriteError, open};
+use crate::{FileKind, Merged, Opened, WriteError, open};
 use isx_protocol::id::ShardId;
 use isx_state::rows::State;
+use isx_state::stored::Recovered;
 use isx_state::stored::{Install, LogSeq};
 
 pub(super) const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];

@@ -66,7 +66,7 @@ impl InstallJob {
         for (start, end) in clear.iter().flat_map(|range| extension::row_ranges(range, true)) {
             clears.add(&start, &end);
         }
-        let has_side_rows = |replica: &StoredReplica| replica.meta.clients.extension.has_side_rows();
+        let has_side_rows = |replica: &StoredReplica| replica.meta.extension.has_side_rows();
         let ranges = extension::row_ranges(range, replicas.first().is_some_and(has_side_rows));
         let first = ranges.first().map(|(start, _)| start.clone());
         Self {
@@ -552,14 +552,8 @@ impl StateWriter {
 
 /// About what a replica's entities take in the file, with deleted ones and history. Unit: bytes.
 fn stored_bytes(StoredReplica { meta, .. }: &StoredReplica) -> u64 {
-    let bytes =
-        meta.bytes + ENTITY_OVERHEAD * meta.entities + meta.clients.extension.residue.deleted_bytes.max(0) as u64;
-    let history = meta
-        .clients
-        .extension
-        .history
-        .as_ref()
-        .map_or(0, |history| history.bytes);
+    let bytes = meta.bytes + ENTITY_OVERHEAD * meta.entities + meta.extension.residue.deleted_bytes.max(0) as u64;
+    let history = meta.extension.history.as_ref().map_or(0, |history| history.bytes);
     if meta.destroyed { 0 } else { bytes + history }
 }
 

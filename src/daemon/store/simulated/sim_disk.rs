@@ -97,7 +97,6 @@ impl SimDisk {
     }
 
     /// The same, with blocks and runs as large as a real store's. The usual ones are tiny, so that a few rows fill many of them.
-    #[doc(hidden)]
     pub fn with_real_sizes(self) -> Self {
         let sizes = Sizes {
             seed: 0,
@@ -169,10 +168,6 @@ impl SimDisk {
         self.switch(file, Switch::fail_sync);
     }
 
-    /// Does nothing. Released builds export it.
-    #[doc(hidden)]
-    pub fn skip_syncs(&self, _: SimFile) {}
-
     /// Flips one bit, chosen by `chance`, of what `file` holds; says which. In the model it is a bit of a value.
     pub fn flip_bit(&self, file: SimFile, chance: u64) -> Option<String> {
         let files = self.lock();
@@ -201,10 +196,6 @@ impl SimDisk {
             Medium::Sectors(_) => None,
         }
     }
-
-    /// Does nothing. Released builds export it.
-    #[doc(hidden)]
-    pub fn trust(&self) {}
 
     /// An independent disk with what is synced on this one: to be put in its place later, as operators do with backups,
     /// or run beside it, as they do with cloned machines.

@@ -86,12 +86,6 @@ where
         }
     }
 
-    /// Does nothing. Released builds export it.
-    #[doc(hidden)]
-    pub fn trusting_bounds(self, _: bool) -> Self {
-        self
-    }
-
     fn step(&mut self) -> Result<OutgoingPart, StateError> {
         let Some((_, end)) = self.ranges.front().cloned() else {
             self.is_over = true;

@@ -30,7 +30,6 @@ impl Opened {
     }
 
     /// Why the log may lack acknowledged writes, as part of a sentence about the node.
-    #[doc(hidden)]
     pub fn doubt_about_log(&self) -> Option<&'static str> {
         let discarded = self.log.has_discarded_tail().then_some(Suspicion::DiscardedTail);
         let marked = Suspicion::load(&self.store).unwrap_or(Some(Suspicion::Unreadable));

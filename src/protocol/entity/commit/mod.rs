@@ -18,7 +18,6 @@ mod parse;
 mod tests;
 
 pub use edit::{Edit, EditOp};
-#[doc(hidden)]
 pub use editor::Editor;
 pub use editor::WORK_BYTES_MAX;
 
@@ -238,7 +237,6 @@ impl Commit {
 
     /// Gives one of the schema's timers the stage that it had in a backup, or sets a commit's cron timer as it was. It needs
     /// feature level 3.
-    #[doc(hidden)]
     pub fn restore_timer(self, timer: Timer, has_fired: bool) -> Self {
         let timer = Box::new(timer);
         self.with(Part::RestoreTimer { timer, has_fired })
@@ -253,7 +251,6 @@ impl Commit {
     }
 
     /// The timers that it restores.
-    #[doc(hidden)]
     pub fn restored_timers(&self) -> impl Iterator<Item = &Timer> {
         self.parts.iter().filter_map(|part| match part {
             Part::RestoreTimer { timer, .. } => Some(&**timer),
@@ -262,7 +259,6 @@ impl Commit {
     }
 
     /// The timers that it sets, for a node that respells their schedules.
-    #[doc(hidden)]
     pub fn timers_mut(&mut self) -> impl Iterator<Item = &mut Timer> {
         self.parts.iter_mut().filter_map(|part| match part {
             Part::SetTimer(timer) => Some(&mut **timer),

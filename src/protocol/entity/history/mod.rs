@@ -2,9 +2,7 @@
 //!
 //! docs/build/history.md describes the feature, and docs/internals/history.md its design.
 mod diff;
-#[doc(hidden)]
 pub mod json;
-#[doc(hidden)]
 pub mod wire;
 
 use std::fmt;
@@ -103,7 +101,6 @@ pub struct Revision {
 
 impl Revision {
     /// Says why `entity` has no document at this point.
-    #[doc(hidden)]
     pub fn absence(&self, entity: &str, at: At) -> String {
         match self.version {
             0 => format!("{entity} did not exist {at}"),
@@ -126,7 +123,6 @@ pub struct Excerpt {
 }
 
 impl Excerpt {
-    #[doc(hidden)]
     pub fn of(json: &[u8]) -> Self {
         let start = &json[..json.len().min(EXCERPT_BYTES_MAX)];
         let text = start.utf8_chunks().next().map_or("", |chunk| chunk.valid());
@@ -206,7 +202,6 @@ pub struct SentMessage {
 }
 
 impl SentMessage {
-    #[doc(hidden)]
     pub fn new(sent: &crate::activity::Sent, data: Option<Excerpt>) -> Self {
         Self {
             to: sent.to.clone(),
@@ -229,7 +224,6 @@ pub struct TimerChange {
 }
 
 impl TimerChange {
-    #[doc(hidden)]
     pub fn new(name: &str, schedule: Option<Schedule>) -> Self {
         let name = name.to_owned();
         Self { name, schedule }
@@ -323,9 +317,7 @@ pub struct EntryId {
     /// The version that the entry made, or else the one that it found.
     pub version: u64,
     /// 0 for the entry that made the version. Otherwise the place of its command in the shard's history.
-    #[doc(hidden)]
     pub place: u64,
-    #[doc(hidden)]
     pub ordinal: u32,
 }
 
@@ -414,7 +406,6 @@ pub struct VersionChange {
 }
 
 impl VersionChange {
-    #[doc(hidden)]
     pub fn new(change: Change, after_gap: bool) -> Self {
         Self {
             change,

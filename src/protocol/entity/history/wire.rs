@@ -103,7 +103,6 @@ pub struct ShardHistory {
 
 impl Request {
     /// Whether it waits for changes.
-    #[doc(hidden)]
     pub fn is_watch(&self) -> bool {
         matches!(self, Request::Changes { .. })
     }
@@ -111,7 +110,6 @@ impl Request {
 
 impl Response {
     /// The answer to either kind of watch, in one form: its position without items, and its changes.
-    #[doc(hidden)]
     pub fn into_changes(self) -> Option<(Changed, Vec<VersionChange>)> {
         match self {
             Response::Changed(mut changed) => {

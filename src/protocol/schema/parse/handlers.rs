@@ -1,10 +1,10 @@
 //! Reads `[handler.NAME]`, `[timer.NAME]`, `[workflow]`, `direct_writes` and `drop_refused`.
 use super::{Reader, read_field, read_type};
 use crate::inbox::HandlerName;
+use crate::schema::FieldType;
 use crate::schema::handler::{Handler, TimerRule, Trigger};
 use crate::schema::source::Value;
 use crate::schema::workflow::Workflow;
-use crate::schema::{Accept, FieldType, Taken};
 use crate::timer::{Schedule, Timer, check_name};
 use crate::units::{ENTITY_TTL, SpanRange, millis};
 
@@ -12,30 +12,17 @@ const TIMEOUT: SpanRange = SpanRange::new(100, 24 * 3_600_000);
 const BACKOFF: SpanRange = SpanRange::new(1, 24 * 3_600_000);
 const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
-/// They are kept among the accepts, because a released `Schema` cannot gain a field.
-pub(super) fn read(top: &mut Reader, workflow: Option<Workflow>) -> Vec<Accept> {
+/// The handlers, and whether clients may write without one.
+pub(super) fn read(top: &mut Reader, is_workflow: bool) -> (Vec<Handler>, bool) {
+    if is_workflow {
+        return (vec![Workflow::handler()], false);
+    }
     let direct_writes = flag_or_true(top, "direct_writes");
-    let mut all = top.named("handler", |name, inner| {
-        Taken::Handler(Box::new(Handler {
-            direct_writes,
-            ..read_handler(&name, inner)
-        }))
-    });
-    if all.is_empty() && !direct_writes {
+    let handlers = top.named("handler", |name, inner| read_handler(&name, inner));
+    if handlers.is_empty() && !direct_writes {
         top.problem("direct_writes", "a service without direct writes needs a handler");
     }
-    all.extend(workflow.map(|workflow| Taken::Handler(Box::new(workflow.into_handler()))));
-    all.extend(top.named("timer", |name, inner| Taken::Timer(Box::new(read_timer(&name, inner)))));
-    all.extend(dropped_refusals(top).map(Taken::DroppedRefusals));
-    let accept = |what| Accept {
-        what,
-        from: None,
-        refuse_when: None,
-        reason: String::new(),
-        set: Vec::new(),
-        copy: Vec::new(),
-    };
-    all.into_iter().map(accept).collect()
+    (handlers, direct_writes)
 }
 
 /// Reads `[workflow]`, and refuses the tables that cannot stand beside it.
@@ -61,8 +48,8 @@ pub(super) fn read_workflow(top: &mut Reader) -> Option<Workflow> {
     Some(workflow)
 }
 
-fn dropped_refusals(top: &mut Reader) -> Option<Vec<String>> {
-    let patterns = top.texts("drop_refused")?;
+pub(super) fn read_drop_refused(top: &mut Reader) -> Vec<String> {
+    let patterns = top.texts("drop_refused").unwrap_or_default();
     for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
         let example = pattern.strip_suffix(".*").map(|service| format!("{service}.any"));
         if example.as_ref().unwrap_or(pattern).parse::<HandlerName>().is_err() {
@@ -72,7 +59,7 @@ fn dropped_refusals(top: &mut Reader) -> Option<Vec<String>> {
             );
         }
     }
-    Some(patterns)
+    patterns
 }
 
 fn read_handler(name: &str, inner: &mut Reader) -> Handler {
@@ -124,7 +111,7 @@ fn read_handler(name: &str, inner: &mut Reader) -> Handler {
     handler
 }
 
-fn read_timer(name: &str, inner: &mut Reader) -> TimerRule {
+pub(super) fn read_timer(name: String, inner: &mut Reader) -> TimerRule {
     let (field, cron) = (inner.text("at"), inner.text("cron"));
     if field.is_some() == cron.is_some() {
         inner.problem("at", "give either `at` or `cron`");
@@ -134,10 +121,10 @@ fn read_timer(name: &str, inner: &mut Reader) -> TimerRule {
         zone: inner.text("zone").unwrap_or_else(|| "UTC".to_owned()),
         missed: parsed(inner, "missed", str::parse).unwrap_or_default(),
     });
-    let action = inner.text("call").unwrap_or_else(|| name.to_owned());
+    let action = inner.text("call").unwrap_or_else(|| name.clone());
     let data = Value::Table(inner.table("params").unwrap_or_default()).to_string();
     TimerRule {
-        timer: Timer::new(name, schedule).sending(&action, data),
+        timer: Timer::new(&name, schedule).sending(&action, data),
         field,
     }
 }

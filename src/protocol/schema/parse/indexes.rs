@@ -2,11 +2,8 @@
 use std::collections::BTreeSet;
 
 use super::Reader;
-use crate::level;
 use crate::path::Path;
-use crate::schema::bundle::SchemaText;
 use crate::schema::column::{COLUMNS_MAX, Column};
-use crate::schema::source::{self, Value};
 use crate::schema::{Field, FieldType, Schema};
 
 pub(super) fn read(top: &mut Reader, schema: &mut Schema) {
@@ -82,39 +79,4 @@ fn read_included(names: &[String], key: &[Column], schema: &Schema) -> Result<Ve
         .into_iter()
         .map(column)
         .collect()
-}
-
-impl SchemaText {
-    /// The feature level that a cluster needs for this text. It also covers syntax that leaves no trace in a [`Schema`].
-    pub fn level(&self) -> u32 {
-        let table = source::read(&self.text).unwrap_or_default();
-        let indexes_parent = match table.get("parent_relation") {
-            Some(Value::Table(relations)) => relations.values().any(|relation| relation.get("index").is_some()),
-            _ => false,
-        };
-        // Below level 3 nothing is parked by default, but an older node could not read the setting.
-        let syntax = if table.contains_key("drop_refused") {
-            level::PARKED_REFUSALS
-        } else if indexes_parent || table.contains_key("index") {
-            level::QUERIES
-        } else {
-            level::BASE
-        };
-        self.parse().map_or(syntax, |schema| schema.level().max(syntax))
-    }
-}
-
-impl Field {
-    /// The feature level that a cluster needs for this field.
-    pub(crate) fn level(&self) -> u32 {
-        if self.included().next().is_some() {
-            return level::INCLUDED_FIELDS;
-        }
-        let mut kind = &self.kind;
-        while let FieldType::List { items, .. } | FieldType::Map { items, .. } = kind {
-            kind = items;
-        }
-        let is_new = matches!(kind, FieldType::Object(_)) || self.index && !self.kind.is_scalar();
-        if is_new { level::QUERIES } else { level::BASE }
-    }
 }

@@ -7,10 +7,10 @@ use crate::predicate::{self, Predicate};
 use crate::schema::procedure::Procedure;
 use crate::schema::{Accept, PARTS_MAX, Taken};
 
-/// Wraps `what` in a procedure if the `[[accept]]` has conditions or operations.
-pub(super) fn read_procedure(what: Taken, inner: &mut Reader) -> Taken {
+/// `None` if the `[[accept]]` has no conditions or operations.
+pub(super) fn read_procedure(inner: &mut Reader) -> Option<Procedure> {
     if !["if", "ops", "reset"].iter().any(|key| inner.table.contains_key(*key)) {
-        return what;
+        return None;
     }
     let mut conditions = Vec::new();
     for (at, text) in inner.texts("if").unwrap_or_default().iter().enumerate() {
@@ -23,12 +23,11 @@ pub(super) fn read_procedure(what: Taken, inner: &mut Reader) -> Taken {
         inner.problem("if", format!("at most {PARTS_MAX} conditions are allowed"));
     }
     let edits = inner.listed("ops", read_edit).into_iter().flatten().collect();
-    Taken::Procedure(Box::new(Procedure {
-        what,
+    Some(Procedure {
         conditions,
         edits,
         resets: inner.texts("reset").unwrap_or_default(),
-    }))
+    })
 }
 
 pub(super) fn read_compensation(inner: &mut Reader) -> Accept {
@@ -37,13 +36,13 @@ pub(super) fn read_compensation(inner: &mut Reader) -> Accept {
         inner.problem("ops", "a compensation needs at least one operation");
     }
     let procedure = Procedure {
-        what: Taken::Call(inner.text_required("call")),
         conditions: Vec::new(),
         edits: edits.into_iter().flatten().collect(),
         resets: Vec::new(),
     };
     Accept {
-        what: Taken::Compensation(Box::new(procedure)),
+        what: Taken::Compensation(inner.text_required("call")),
+        procedure: Some(procedure),
         from: Some(inner.text_required("to")),
         refuse_when: None,
         reason: String::new(),

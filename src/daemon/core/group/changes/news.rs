@@ -19,6 +19,7 @@ use isx_protocol::key::{self, KeyRange, Position, RowKind};
 use isx_protocol::request::{ChangeContent, Request, Response, RouteHint};
 use isx_protocol::shard_map::ShardMap;
 use isx_state::budget::Budgeted;
+use isx_state::entity::document::packing;
 use isx_state::entity::document::past;
 use isx_state::entity::write::context::Noted;
 use isx_state::entity::write::machine;
@@ -179,7 +180,7 @@ fn resync(
         let Some(value) = value.filter(|_| is_head) else {
             return ControlFlow::Continue(());
         };
-        let head = match machine::decode_head(row, value) {
+        let head = match packing::decode_head(row, value) {
             Ok(head) => head,
             Err(error) => {
                 bad = Some(error);

@@ -13,8 +13,8 @@ use isx_protocol::history::wire::HistoryResponse;
 use isx_protocol::key::{self, KeyRange, Position, RowKind};
 use isx_protocol::request::Response;
 use isx_state::budget::Budgeted;
+use isx_state::entity::document::packing;
 use isx_state::entity::write::context::Noted;
-use isx_state::entity::write::machine;
 use isx_state::history::chain::Chain;
 use isx_state::rows::{State, StateError};
 
@@ -127,7 +127,7 @@ impl<'a> Answer<'a> {
                 return ControlFlow::Continue(());
             };
             let earlier = self.items.len();
-            let added = machine::decode_head(row, value)
+            let added = packing::decode_head(row, value)
                 .and_then(|head| self.add_entity(&Chain::new(&entity, head, rows), after));
             match added {
                 Ok(None) => return ControlFlow::Continue(()),

@@ -32,7 +32,7 @@ use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::waits::{Object, WaitCode};
 use isx_state::command::Command;
-use isx_state::entity::write::machine::Delta;
+use isx_state::entity::write::context::Delta;
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Clock, Span, Time};
 

@@ -7,7 +7,7 @@ use isx_protocol::codec;
 use isx_protocol::key::{RowKind, split_partner_rest, split_row_key, work_start};
 use isx_state::entity::messages::index_updates::PairRow;
 use isx_state::entity::messages::message::{PairNews, Tally};
-use isx_state::entity::timers::timer::TimerNews;
+use isx_state::entity::write::context::TimerNews;
 use isx_state::rows::{State, StateError};
 use isx_state::time::Time;
 

@@ -15,13 +15,13 @@ use isx_protocol::key::{
 use isx_protocol::outcome::{ALL_CHILDREN, BROADCAST_SESSION};
 use isx_protocol::request::{LIST_BYTES_MAX, Response};
 use isx_state::budget::Budgeted;
+use isx_state::entity::document::packing;
 use isx_state::entity::messages::broadcast;
 use isx_state::entity::messages::index_updates::PairRow;
 use isx_state::entity::messages::message::{
     Parked, Partner, Rejections, Source, Tally, parked_row, partner_row, read_letter, read_recorded, read_row,
     rejections_row, source_row, split_parked_rest, tally_row,
 };
-use isx_state::entity::write::machine;
 use isx_state::rows::{State, StateError};
 
 impl Reader<'_> {
@@ -40,7 +40,7 @@ impl Reader<'_> {
         let row = row_key(entity, RowKind::Head, &[]);
         let head = state.get(&row)?;
         let head = head
-            .map(|head| machine::decode_head(&row, &head))
+            .map(|head| packing::decode_head(&row, &head))
             .transpose()?
             .unwrap_or_default();
         let mut others: BTreeMap<Position, (Option<Partner>, Option<Source>)> = BTreeMap::new();
@@ -109,7 +109,7 @@ impl Reader<'_> {
                     number,
                     depth: letter.depth,
                     wall_ms: letter.wall_ms,
-                    body: letter.body.for_clients(),
+                    body: letter.body,
                 });
             }
         }
@@ -228,7 +228,7 @@ fn parked(from: &Position, to: &Position, limit: usize, state: &dyn State) -> Re
                     code: parked.code,
                     reason: parked.reason,
                     wall_ms: parked.wall_ms,
-                    body: parked.body.for_clients(),
+                    body: parked.body,
                 });
             }
             Err(error) => bad = Some(error),

@@ -16,6 +16,7 @@ use isx_protocol::schema::rebuild::{
 };
 use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::text::RESUME_BYTES_MAX;
+use isx_state::entity::document::packing;
 use isx_state::entity::messages::index_updates::{self, PairRow};
 use isx_state::entity::messages::message::outbox_row;
 use isx_state::entity::schemas::derived;
@@ -132,7 +133,7 @@ impl Survey<'_> {
                 }
             }
             Pass::Prune if is(RowKind::Head) && index::parts(self.target).is_some() => {
-                if let (true, Some(entity)) = (machine::decode_current(row, value)?.exists, index::entity_of(key)) {
+                if let (true, Some(entity)) = (packing::decode_current(row, value)?.exists, index::entity_of(key)) {
                     self.add(Position::new(self.source, entity), key, TaskKind::Check, 1);
                 }
             }
@@ -152,7 +153,7 @@ impl Survey<'_> {
                 }
             }
             Pass::Resend if is(RowKind::Head) && self.sets_timers => {
-                let head = machine::decode_current(row, value)?;
+                let head = packing::decode_current(row, value)?;
                 if let (Some(schema), true, Ok(document)) = (self.schema, head.exists, Document::parse(&head.document))
                 {
                     let known = schedule::list(&position, self.reader.rows)?;
@@ -163,7 +164,7 @@ impl Survey<'_> {
             }
             Pass::Resend if is(RowKind::Head) => {
                 let count = self
-                    .derived_keys(key, &machine::decode_current(row, value)?.document)
+                    .derived_keys(key, &packing::decode_current(row, value)?.document)
                     .len();
                 if count > 0 {
                     self.add(position.name(), "", TaskKind::Resend, count);
@@ -187,7 +188,7 @@ impl Survey<'_> {
     }
 
     fn derived_keys(&self, key: &str, document: &[u8]) -> BTreeSet<String> {
-        let keys = |schema| derived::keys(schema, self.target, key, document, self.reader.replica.level());
+        let keys = |schema| derived::keys(schema, self.target, key, document, self.reader.replica.apply_level());
         self.schema.map(keys).unwrap_or_default()
     }
 

@@ -1,12 +1,14 @@
 //! Answers to reads, from the rows of a shard that this node is sure to lead.
 
 use isx_state::budget::Budgeted;
+use isx_state::entity::document::packing;
 use isx_state::entity::messages::refusals;
 use isx_state::entity::messages::{pair, traces};
 use isx_state::entity::pools::outcomes;
 use isx_state::entity::pools::pool;
 use isx_state::entity::schemas::schema;
-use isx_state::entity::write::machine::{self, Delta};
+use isx_state::entity::write::context::Delta;
+use isx_state::entity::write::machine;
 
 use crate::config::NodeConfig;
 use crate::group::messages::Messages;
@@ -148,7 +150,15 @@ impl Reader<'_> {
             .read_context(&Position::new(&write.service, &write.key), self.clock.wall_ms);
         let rules = judge_to_read(self.replica, self.config.tells_messages)?;
         let mut sketch = Sketch::over(self.rows);
-        let outcome = machine::apply(write, context, &rules, &mut sketch, &mut Delta::default())?;
+        let outcome = machine::apply(
+            write,
+            false,
+            context,
+            &rules,
+            &|_| false,
+            &mut sketch,
+            &mut Delta::default(),
+        )?;
         machine::respond(write, outcome, context, &sketch)
     }
 
@@ -157,7 +167,7 @@ impl Reader<'_> {
         let head = self
             .rows
             .get(&row)?
-            .map(|value| machine::decode_current(&row, &value))
+            .map(|value| packing::decode_current(&row, &value))
             .transpose()?;
         let expires = head.as_ref().and_then(|head| head.expires);
         let mut entity = head.and_then(machine::entity);

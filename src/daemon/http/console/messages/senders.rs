@@ -6,7 +6,7 @@ use crate::http::call::{Call, name_of};
 use crate::http::entity::Answer;
 use crate::http::problem::Problem;
 use crate::http::target::Target;
-use isx_protocol::activity::{ActivityFilter, ActivityView, Body, ParkedView, SendView};
+use isx_protocol::activity::{ActivityFilter, ActivityView, ParkedView, SendView};
 use isx_protocol::ask;
 use isx_protocol::key::Position;
 
@@ -107,15 +107,9 @@ async fn of_pair(
                 because: String::new(),
             },
         ];
-        let body = body.for_clients();
         Row {
             name: body.action().to_owned(),
-            data: match &body {
-                Body::Put { document: data } | Body::Merge { patch: data } | Body::Call { params: data, .. } => {
-                    excerpt(data)
-                }
-                _ => String::new(),
-            },
+            data: body.data().map_or_else(String::new, |data| excerpt(&data)),
             since: Some(wall_ms),
             error: Some(reason),
             ..row("refused", verbs)

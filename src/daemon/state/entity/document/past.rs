@@ -84,7 +84,7 @@ mod tests {
             keep_current(&mut head);
             let kept = (HEAD_VERSIONS_MAX as u64 - 1).min(n);
             let expected: Vec<Version> = (n - kept + 1..=n).map(version).collect();
-            let stored = crate::entity::write::machine::decode_head(b"", &head.encode());
+            let stored = crate::entity::document::packing::decode_head(b"", &head.encode());
             assert_eq!(stored.map(|head| head.past), Ok(expected));
         }
         let bytes = head.encode().len() - head.document.len();

@@ -13,8 +13,9 @@ use isx_protocol::shard_clock::ShardClock;
 
 use super::head::{Head, Remembered};
 use super::subject::residue;
+use crate::entity::document::packing::decode_head;
 use crate::entity::pools::tentative::Requests;
-use crate::entity::write::machine::{BUCKET_MS, bucket_counts, decode_head};
+use crate::entity::write::machine::{BUCKET_MS, bucket_counts};
 use crate::history;
 use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};

@@ -10,6 +10,7 @@ use crate::entity::write::effects::Rules;
 use crate::rows::{State, StateError};
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::reclaim::{Floors, Residue};
+use isx_protocol::released::ApplyLevel;
 
 pub(crate) struct Subject {
     pub position: Position,
@@ -21,8 +22,8 @@ pub(crate) struct Subject {
     pub floors: Floors,
     /// See [`Rules::session_base`].
     session_base: u64,
-    /// The shard's feature level.
-    pub level: u32,
+    /// The level by which it is changed.
+    pub level: ApplyLevel,
     changed: bool,
 }
 
@@ -51,7 +52,7 @@ impl Subject {
             residue_before: value.map(|value| residue(&head, &row, &value)).unwrap_or_default(),
             floors,
             session_base: 0,
-            level: isx_protocol::level::BASE,
+            level: ApplyLevel::FIRST,
             size_before: size(&head, &position),
             position,
             head,
@@ -63,7 +64,7 @@ impl Subject {
     pub fn draft<'a>(&'a self, context: Context, depth: u8, state: &'a dyn State) -> Draft<'a> {
         let before = self.head.exists.then_some(&self.head.document);
         let mut draft = Draft::new(&self.position, context, depth, before, self.head.version, state);
-        draft.floors = self.floors;
+        (draft.floors, draft.level) = (self.floors, self.level);
         draft.revision = self.head.schema.revision;
         draft
     }

@@ -5,7 +5,6 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, Origin, check_data_size};
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::request::{Change, Write};
 use isx_protocol::reservation::Settlement;
@@ -345,7 +344,7 @@ pub(super) fn call(
     check(handler, data, subject, &inbox)?;
     let kind = match deadline_ms {
         Some(_) => Kind::CallWithDeadline,
-        None if inbox.header.next == 0 && rules.level() >= level::UNMARKED_CALLS => Kind::FirstCall,
+        None if inbox.header.next == 0 && rules.level().omits_first_call_mark() => Kind::FirstCall,
         None => Kind::Handled { returns: true },
     };
     if let Some(deadline_ms) = deadline_ms {

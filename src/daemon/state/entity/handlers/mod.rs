@@ -20,7 +20,7 @@ use isx_protocol::codec;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, Front, HandlerCount, InboxMessage, InboxSummary, LastError, Origin};
 use isx_protocol::key::{Position, RowKind, partner_rest, row_key, work_key};
-use isx_protocol::level;
+use isx_protocol::released::ApplyLevel;
 use serde::{Deserialize, Serialize};
 
 use super::messages::message::{Letter, read_row};
@@ -277,11 +277,11 @@ impl Inbox {
     }
 
     /// Adds a message to the end.
-    fn push(&mut self, queued: &Queued, level: u32, state: &mut dyn State) -> Result<(), StateError> {
+    fn push(&mut self, queued: &Queued, level: ApplyLevel, state: &mut dyn State) -> Result<(), StateError> {
         match queued.message.origin {
             Origin::Call(_) if queued.kind == Kind::FirstCall => {}
             Origin::Call(request) => {
-                let mark = match level >= level::CALL_CONTROL {
+                let mark = match level.numbers_calls() {
                     true => Bytes::copy_from_slice(&self.header.next.to_be_bytes()),
                     false => Bytes::from_static(&[1]),
                 };

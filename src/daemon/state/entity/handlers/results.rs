@@ -14,7 +14,6 @@ use isx_protocol::inbox::{
     CallState, HandlerResult, LastError, Origin, Outcome, ResultsReceipt, invalid_result, reason_text,
 };
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::schema::Document;
 use isx_protocol::schema::handler::{Handler, Trigger};
 
@@ -194,7 +193,7 @@ impl<'a> Handling<'a> {
             }
             next = inbox.pop(&front, self.state)?;
             receipt.committed += 1;
-            if existed && !self.subject.head.exists && self.rules.level() >= level::LASTING_TIMERS {
+            if existed && !self.subject.head.exists && self.rules.level().has_lasting_timers() {
                 cancel::timers(inbox, self.state)?;
                 next = inbox.get(0, self.state)?;
             }
@@ -225,7 +224,8 @@ impl<'a> Handling<'a> {
             let mut draft = self.subject.draft(self.context, 0, self.state);
             (draft.id, draft.is_handler) = (message.id, true);
             let only_sends = commit.parts().iter().all(|part| matches!(part, Part::Send { .. }));
-            if handler.is_stateless || only_sends && draft.before.is_none() && self.rules.level() >= level::CALL_CONTROL
+            if handler.is_stateless
+                || only_sends && draft.before.is_none() && self.rules.level().sends_without_document()
             {
                 draft_sends(commit, self.rules, &mut draft)?;
             } else {
@@ -282,7 +282,7 @@ impl<'a> Handling<'a> {
 
     /// Returns a refusal to the sender or the caller.
     pub(super) fn refuse(&mut self, queued: &Queued, code: Code, reason: &str) -> Result<(), StateError> {
-        self.end_with_refusal(queued, (code, reason), self.rules.level() >= level::PARKED_REFUSALS)
+        self.end_with_refusal(queued, (code, reason), self.rules.level().parks_refusals())
     }
 
     /// The same for an operator, who has seen the message. So its sender parks it only if it has asked for that.
@@ -450,7 +450,7 @@ impl<'a> Handling<'a> {
             .rules
             .schema()
             .is_some_and(|schema| schema.drops_refused(&service, &action));
-        if self.rules.level() < level::PARKED_REFUSALS || callback.kind != Kind::Callback || is_dropped {
+        if !self.rules.level().parks_refusals() || callback.kind != Kind::Callback || is_dropped {
             return Ok(());
         }
         let parked = Parked {
@@ -459,15 +459,7 @@ impl<'a> Handling<'a> {
             wall_ms: self.context.wall_ms,
             body: Body::named(&action, data.field("data").unwrap_or("{}").to_owned().into()),
         };
-        outbox::park(
-            self.subject,
-            from,
-            (0, 0),
-            parked,
-            self.rules.level(),
-            self.state,
-            self.delta,
-        )
+        outbox::park(self.subject, from, (0, 0), parked, self.state, self.delta)
     }
 
     /// Applies declarative messages at the front, refuses those whose entity does not exist, and stores the inbox.

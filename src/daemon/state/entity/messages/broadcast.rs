@@ -139,14 +139,14 @@ pub(crate) fn begin(
 /// Sends the next page of the oldest broadcast, if the outbox has space, and sets the timer again.
 pub(crate) fn advance(
     subject: &mut Subject,
-    level: u32,
+
     context: Context,
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<(), StateError> {
     let (parent, page) = (subject.position.clone(), knobs::broadcast_page());
     let mut queue = queue(&parent, state)?;
-    let tally = outbox::bounded_tally(&parent, level, state)?;
+    let tally = outbox::bounded_tally(&parent, subject.level, state)?;
     let has_space = tally.outstanding < PAGES_IN_FLIGHT * page as u64
         && tally.outstanding + tally.parked < OUTBOX_ENTITY_MAX
         && tally.bytes < OUTBOX_ENTITY_BYTES_MAX / 2;

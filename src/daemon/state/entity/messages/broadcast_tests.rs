@@ -14,13 +14,14 @@ use crate::entity::write::machine;
 use crate::knobs;
 use crate::testing::Rows;
 use isx_protocol::activity::Body;
+use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
 use isx_protocol::parcel::{Content, Parcel};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, Condition, Write};
 use isx_protocol::schema::bundle::{Bundle, Ruleset, SchemaText};
-use isx_protocol::{codec, level};
 
 const PARENT: &str = r#"service = "parent"
 fields.n.type = "integer"
@@ -32,8 +33,11 @@ const CHILD: &str = "service = 'child'\nfields.n.type = 'integer'\nparent_relati
 struct Newest(Ruleset);
 
 impl Rules for Newest {
+    fn level(&self) -> ApplyLevel {
+        ApplyLevel::CURRENT
+    }
+
     fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
-        draft.level = level::NEWEST;
         BySchema(&self.0).follow(draft)
     }
 
@@ -103,7 +107,7 @@ fn act(step: u64, choice: u8, key: &str, rules: &Newest, rows: &mut Rows, delta:
         }
         _ => {
             let mut subject = Subject::load(parent, &crate::entity::write::effects::NoRules, rows).unwrap();
-            broadcast::advance(&mut subject, level::NEWEST, CONTEXT, rows, delta).unwrap();
+            broadcast::advance(&mut subject, CONTEXT, rows, delta).unwrap();
             return subject.store(rows, delta);
         }
     };
@@ -114,7 +118,7 @@ fn act(step: u64, choice: u8, key: &str, rules: &Newest, rows: &mut Rows, delta:
         condition: Condition::Always,
         change,
     };
-    drop(machine::apply(&write, CONTEXT, rules, rows, delta).unwrap());
+    drop(machine::apply(&write, false, CONTEXT, rules, &|_| false, rows, delta).unwrap());
 }
 
 /// What each child receives, and after how many steps a broadcast was pending.
@@ -136,7 +140,7 @@ fn run(seed: u64, setting: u64) -> (BTreeMap<Position, Vec<Letter>>, usize) {
                 session: news.partner.unwrap().session,
                 what: Known::Applied(u64::MAX),
             };
-            outbox::acknowledge(&known, &mut rows, &mut Delta::default()).unwrap();
+            outbox::acknowledge(&known, ApplyLevel::CURRENT, &mut rows, &mut Delta::default()).unwrap();
         }
         let is_own = |kind| kind == RowKind::Broadcast as u8 || kind == RowKind::Timer as u8;
         let left = Vec::from_iter(rows.0.iter().filter(|(row, _)| is_own(split_row_key(row).unwrap().1)));
@@ -179,6 +183,7 @@ fn sends_a_page(level: u32, count: u64, bytes: usize) -> bool {
         rows,
     )
     .unwrap();
+    parent.level = ApplyLevel::of(level);
     let message = Parked {
         code: Code::NotAccepted,
         reason: String::new(),
@@ -187,12 +192,12 @@ fn sends_a_page(level: u32, count: u64, bytes: usize) -> bool {
     };
     let receiver = Position::new("child", "gone");
     for number in 1..=count {
-        outbox::park(&mut parent, &receiver, (1, number), message.clone(), level, rows, delta).unwrap();
+        outbox::park(&mut parent, &receiver, (1, number), message.clone(), rows, delta).unwrap();
     }
     let tally: Tally = read_row(&tally_row(&parent.position), rows).unwrap().unwrap();
     assert!(level < 3 || tally.bytes < 1_000, "{tally:?}");
     let page = &mut Delta::default();
-    broadcast::advance(&mut parent, level, CONTEXT, rows, page).unwrap();
+    broadcast::advance(&mut parent, CONTEXT, rows, page).unwrap();
     !page.pairs.is_empty()
 }
 
@@ -208,7 +213,7 @@ fn parked_messages_stop_pages_only_below_level_3() {
 fn a_repeated_refusal_is_parked_once_and_replaces_no_other() {
     let (rows, delta) = (&mut Rows::default(), &mut Delta::default());
     let (sender, receiver) = (Position::new("parent", "p"), Position::new("child", "c"));
-    let mut subject = Subject::load(sender.clone(), &crate::entity::write::effects::NoRules, rows).unwrap();
+    let mut subject = Subject::load(sender.clone(), &rules(), rows).unwrap();
     for action in ["first", "first", "second", "second"] {
         let message = Parked {
             code: Code::NotAccepted,
@@ -216,7 +221,7 @@ fn a_repeated_refusal_is_parked_once_and_replaces_no_other() {
             wall_ms: 0,
             body: Body::named(action, "{}".into()),
         };
-        outbox::park(&mut subject, &receiver, (1, 5), message, 3, rows, delta).unwrap();
+        outbox::park(&mut subject, &receiver, (1, 5), message, rows, delta).unwrap();
     }
     let tally: Tally = read_row(&tally_row(&sender), rows).unwrap().unwrap();
     assert_eq!(tally.parked, 2);

@@ -17,7 +17,6 @@ use crate::rows::{State, StateError};
 use crate::shard::ShardState;
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
-use isx_protocol::legacy;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::reclaim::Floors;
 
@@ -166,7 +165,7 @@ pub fn deliver(
             .unwrap_or_else(|| origin(parcel, number + 1));
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
-        if legacy::exceeds(state.made(), knobs::made_bytes_max())
+        if rules.level().exceeds(state.made(), knobs::made_bytes_max())
             || delta.history.is_full(context)
             || letter.as_ref().is_some_and(may_cause) && outbox::is_choked(&parcel.to, rules.level(), state)?
         {

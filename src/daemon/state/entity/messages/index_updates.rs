@@ -14,8 +14,8 @@ use isx_protocol::activity::Body;
 use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::parcel::{IndexUpdate, Parcel, Receipt};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::schema::index;
 
 /// A version starts at the wall clock in microseconds, so that it rarely has to be raised. No result depends on that clock.
@@ -63,8 +63,8 @@ pub fn is_entry(receiver: &Position) -> bool {
 }
 
 /// Whether a shard of this level records updates for the receiver, unless their pair still has a session.
-pub(super) fn takes_updates(receiver: &Position, level: u32) -> bool {
-    level >= level::INDEX_UPDATES && is_entry(receiver)
+pub(super) fn takes_updates(receiver: &Position, level: ApplyLevel) -> bool {
+    level.updates_indexes() && is_entry(receiver)
 }
 
 /// The update that stands for a pair's outstanding number.

@@ -167,7 +167,6 @@ pub enum Known {
     /// The receiver has forgotten the session.
     Forgotten,
     /// Sets a receiver's mark. No node proposes it, but it is part of the log's format.
-    #[doc(hidden)]
     Planted(u64),
     /// An index entry takes only updates above this version.
     Superseded(u64),

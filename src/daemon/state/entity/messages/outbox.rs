@@ -10,7 +10,7 @@ use super::index_updates::{self, PairRow, takes_updates};
 use super::message::*;
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
-use crate::entity::write::draft::{Draft, Stop, refuse};
+use crate::entity::write::draft::{Draft, Stop};
 use crate::entity::write::effects::Rules;
 use crate::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, MESSAGE_DEPTH_MAX, OUTBOX_ENTITY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 use crate::rows::{State, StateError};
@@ -18,8 +18,8 @@ use isx_protocol::activity::{ActivityAction, Body, SENT_AGAIN_MAX, Sent};
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, partner_rest, row_key};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::schema::index;
-use isx_protocol::{legacy, level};
 
 /// Refuses a change that would send too much, or at the end of too long a chain. What is sent learns what is to become of
 /// it if it is refused.
@@ -35,24 +35,24 @@ pub(crate) fn check(rules: &dyn Rules, draft: &mut Draft<'_>, state: &dyn State)
         sent.returns = rules.parks(&sent.to, &sent.body);
     }
     broadcast::check(draft, state)?;
-    check_bounds(draft, rules.level(), state)
+    check_bounds(draft, state)
 }
 
-pub(crate) fn check_bounds(draft: &Draft<'_>, level: u32, state: &dyn State) -> Result<(), Stop> {
+pub(crate) fn check_bounds(draft: &Draft<'_>, state: &dyn State) -> Result<(), Stop> {
     let from = draft.position;
     let (kept, made) = (kept_by(draft), made_by(draft));
-    if legacy::exceeds(made, MADE_BYTES_MAX as u64) {
+    if draft.level.exceeds(made, MADE_BYTES_MAX as u64) {
         let text = format!(
             "{from} would write {made} bytes with {} messages; one change may write {MADE_BYTES_MAX}",
             draft.sends.len()
         );
-        return refuse(Code::TooLarge, text);
+        return draft.refuse(Code::TooLarge, text);
     }
     if draft.depth >= MESSAGE_DEPTH_MAX {
         let text = format!("{from} would send at the end of {MESSAGE_DEPTH_MAX} messages that caused one another");
-        return refuse(Code::TooDeep, text);
+        return draft.refuse(Code::TooDeep, text);
     }
-    let tally = bounded_tally(from, level, state)?;
+    let tally = bounded_tally(from, draft.level, state)?;
     let (allowed, allowed_bytes) = match draft.depth {
         0 if !draft.is_handler => (OUTBOX_ENTITY_MAX, OUTBOX_ENTITY_BYTES_MAX),
         _ => (2 * OUTBOX_ENTITY_MAX, 2 * OUTBOX_ENTITY_BYTES_MAX),
@@ -64,11 +64,11 @@ pub(crate) fn check_bounds(draft: &Draft<'_>, level: u32, state: &dyn State) -> 
         ..
     } = tally;
     let more = draft.sends.len() as u64;
-    if legacy::exceeds(bytes + kept, allowed_bytes) {
+    if draft.level.exceeds(bytes + kept, allowed_bytes) {
         let text = format!(
             "{from} has {bytes} bytes of messages outstanding or parked and would add {kept}; {allowed_bytes} are allowed"
         );
-        return refuse(Code::OutboxFull, text);
+        return draft.refuse(Code::OutboxFull, text);
     }
     if outstanding + parked + more > allowed {
         let parked = match parked {
@@ -78,22 +78,22 @@ pub(crate) fn check_bounds(draft: &Draft<'_>, level: u32, state: &dyn State) -> 
         let text = format!(
             "{from} has {outstanding} messages outstanding{parked} and would send {more}; {allowed} are allowed"
         );
-        return refuse(Code::OutboxFull, text);
+        return draft.refuse(Code::OutboxFull, text);
     }
     Ok(())
 }
 
 /// Whether an entity has so much on its way, refusals of others' messages included, that nothing may be added.
-pub(crate) fn is_choked(entity: &Position, level: u32, state: &dyn State) -> Result<bool, StateError> {
+pub(crate) fn is_choked(entity: &Position, level: ApplyLevel, state: &dyn State) -> Result<bool, StateError> {
     let tally = bounded_tally(entity, level, state)?;
-    Ok(legacy::exceeds(tally.outstanding, 4 * OUTBOX_ENTITY_MAX)
-        || legacy::exceeds(tally.bytes, 4 * OUTBOX_ENTITY_BYTES_MAX))
+    Ok(level.exceeds(tally.outstanding, 4 * OUTBOX_ENTITY_MAX)
+        || level.exceeds(tally.bytes, 4 * OUTBOX_ENTITY_BYTES_MAX))
 }
 
 /// The part of an entity's tally that counts towards its limits.
-pub(super) fn bounded_tally(entity: &Position, level: u32, state: &dyn State) -> Result<Tally, StateError> {
+pub(super) fn bounded_tally(entity: &Position, level: ApplyLevel, state: &dyn State) -> Result<Tally, StateError> {
     let mut tally: Tally = read_row(&tally_row(entity), state)?.unwrap_or_default();
-    if level >= level::PARKED_REFUSALS {
+    if level.parks_refusals() {
         (tally.parked, tally.bytes) = (0, outstanding_bytes(tally.outstanding, tally.bytes));
     }
     Ok(tally)
@@ -108,7 +108,7 @@ pub fn outstanding_bytes(outstanding: u64, bytes: u64) -> u64 {
 /// follows from the draft alone, so it is the same on every replica.
 fn kept_by(draft: &Draft<'_>) -> u64 {
     let from = draft.position.0.len();
-    let mut shared = Shared::among(&draft.sends);
+    let mut shared = Shared::among(&draft.sends, draft.level);
     let rows = draft.sends.iter().map(|sent| {
         let body = match shared.take(&sent.body) {
             Some((_, true)) | None => sent.body.size(),
@@ -140,9 +140,9 @@ struct Shared {
 }
 
 impl Shared {
-    fn among(sends: &[Outgoing]) -> Self {
+    fn among(sends: &[Outgoing], level: ApplyLevel) -> Self {
         let mut places: BTreeMap<usize, (u64, Option<usize>)> = BTreeMap::new();
-        for sent in sends {
+        for sent in sends.iter().filter(|_| level.shares_bodies()) {
             places.entry(Arc::as_ptr(&sent.body).addr()).or_default().0 += 1;
         }
         // Nothing is read in the order of addresses, which is not the same everywhere.
@@ -157,7 +157,7 @@ impl Shared {
     /// The place of a body that is shared, in the order of the messages, and whether this message is the first that has it.
     fn take(&mut self, body: &Arc<Body>) -> Option<(usize, bool)> {
         let (count, place) = self.places.get_mut(&Arc::as_ptr(body).addr())?;
-        if *count < 2 || body.size() < SHARED_BODY_BYTES_MIN || legacy::is_active() {
+        if *count < 2 || body.size() < SHARED_BODY_BYTES_MIN {
             return None;
         }
         let is_first = place.is_none();
@@ -188,7 +188,7 @@ pub(crate) fn send(
     let from = subject.position.clone();
     let mut tally: Tally = read_row(&tally_row(&from), state)?.unwrap_or_default();
     let mut sent = Vec::with_capacity(sends.len());
-    let mut shared = Shared::among(&sends);
+    let mut shared = Shared::among(&sends, subject.level);
     // Number and bytes of each body that is shared.
     let mut bodies: Vec<(u64, Bytes)> = Vec::new();
     for Outgoing { to, body, returns } in sends {
@@ -334,14 +334,12 @@ pub(crate) fn operate(
     to: &Position,
     action: ActivityAction,
     by: String,
-    level: u32,
     state: &dyn State,
 ) -> Result<(), Stop> {
-    draft.level = level;
     let from = draft.position;
     let row = partner_row(from, to);
     let Some(PairRow { mut partner, pending }) = PairRow::read(&row, state)? else {
-        return refuse(Code::NoSuchMessage, format!("{from} has no session open with {to}"));
+        return draft.refuse(Code::NoSuchMessage, format!("{from} has no session open with {to}"));
     };
     let wall_ms = draft.context.wall_ms;
     match action {
@@ -369,7 +367,7 @@ pub(crate) fn operate(
         ActivityAction::Unpark => partner.held = None,
         ActivityAction::Cancel { .. } | ActivityAction::Skip if pending.is_some() => {
             let text = format!("the update of {to} cannot be cancelled: the index would stay wrong");
-            return refuse(Code::BadRequest, text);
+            return draft.refuse(Code::BadRequest, text);
         }
         ActivityAction::Cancel { .. } | ActivityAction::Skip => {
             let first = partner.acked + 1;
@@ -379,7 +377,7 @@ pub(crate) fn operate(
             };
             if number < first || number >= partner.next {
                 let text = format!("{from} has no message {number} outstanding for {to}");
-                return refuse(Code::NoSuchMessage, text);
+                return draft.refuse(Code::NoSuchMessage, text);
             }
             let letter = Letter {
                 depth: 1,
@@ -444,12 +442,12 @@ fn unpark(
     let row = parked_row(from, to, session, number);
     let Some(parked) = read_row::<Parked>(&row, state)? else {
         let text = format!("{from} has no message {session}.{number} parked for {to}");
-        return refuse(Code::NoSuchMessage, text);
+        return draft.refuse(Code::NoSuchMessage, text);
     };
     let length = row.len() + state.get(&row)?.map_or(0, |value| value.len());
     let mut tally = tally_of(draft, state)?;
     tally.parked = tally.parked.saturating_sub(1);
-    tally.bytes = match draft.level >= level::PARKED_REFUSALS {
+    tally.bytes = match draft.level.parks_refusals() {
         true => outstanding_bytes(tally.outstanding, tally.bytes),
         false => tally.bytes.saturating_sub(length as u64),
     };
@@ -493,7 +491,6 @@ pub(crate) fn park(
     to: &Position,
     (session, mut number): (u64, u64),
     parked: Parked,
-    level: u32,
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<(), StateError> {
@@ -503,7 +500,7 @@ pub(crate) fn park(
         while state.get(&parked_row(&from, to, session, number))?.is_some() {
             number += 1;
         }
-    } else if level >= level::RECOVERY_IN_PLACE {
+    } else if subject.level.recovers_in_place() {
         // After a recovery, a refusal can arrive twice, and two messages can have one number.
         while let Some(other) = read_row::<Parked>(&parked_row(&from, to, session, number), state)? {
             if other.body == parked.body {
@@ -518,7 +515,7 @@ pub(crate) fn park(
     partner.parked += 1;
     tally.parked += 1;
     let (parked_at, value) = (parked_row(&from, to, session, number), codec::encode(&parked));
-    match level >= level::PARKED_REFUSALS {
+    match subject.level.parks_refusals() {
         true => state.put(parked_at, Some(value)),
         false => keep(parked_at, value, &mut tally, state),
     }
@@ -567,7 +564,12 @@ pub(crate) fn count_open(
 }
 
 /// Takes in what is known of a pair. What is late, or was heard before, changes nothing.
-pub fn acknowledge(known: &Acknowledgement, state: &mut dyn State, delta: &mut Delta) -> Result<(), StateError> {
+pub fn acknowledge(
+    known: &Acknowledgement,
+    level: ApplyLevel,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<(), StateError> {
     let (from, to) = (&known.from, &known.to);
     if let Known::Planted(last) = known.what {
         let mark = Source {
@@ -607,7 +609,7 @@ pub fn acknowledge(known: &Acknowledgement, state: &mut dyn State, delta: &mut D
         Known::Applied(last) => {
             // What is beyond the bound is acknowledged again before long.
             let mut last = last.min(partner.next - 1);
-            if !legacy::is_active() {
+            if level.bounds_work() {
                 last = last.min(partner.acked + ACKNOWLEDGED_AT_ONCE_MAX);
             }
             if last <= partner.acked {

@@ -10,7 +10,7 @@ use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::parcel::{Content, Parcel};
 use isx_protocol::schema::accept::Verdict;
 use isx_protocol::schema::{Accept, Document, Schema, index};
-use isx_protocol::{level, timer};
+use isx_protocol::timer;
 
 use super::message::{Letter, Outgoing, Parked};
 use super::{broadcast, outbox, refusals};
@@ -21,7 +21,7 @@ use crate::entity::handlers::workflow;
 use crate::entity::pools::{settlement, tentative};
 use crate::entity::schemas::schema;
 use crate::entity::write::context::{Context, Delta};
-use crate::entity::write::draft::{Draft, Lasts, Stop, outcome, refuse};
+use crate::entity::write::draft::{Draft, Lasts, Stop, outcome};
 use crate::entity::write::effects::Rules;
 use crate::history::{events, recorder};
 use crate::rows::{State, StateError};
@@ -194,8 +194,7 @@ pub(super) fn take(
                 return workflow::send_answer(subject, caller, refusal, context, state, delta).map(|()| false);
             }
             // A timer's message that was retried comes in a session, and its reason has no prefix.
-            if let (Origin::Timer { name, due_ms }, 0, level::PARKED_REFUSALS..) =
-                (sender, parcel.session, rules.level())
+            if let (Origin::Timer { name, due_ms }, 0, true) = (sender, parcel.session, rules.level().parks_refusals())
             {
                 error.text.insert_str(0, &timer::reason_prefix(name, *due_ms));
             }
@@ -226,13 +225,13 @@ fn is_always_returned(body: &Body, parcel: &Parcel, rules: &dyn Rules) -> bool {
         body,
         Body::Put { .. } | Body::Merge { .. } | Body::Delete | Body::Detach { .. } | Body::Call { .. }
     );
-    is_request && rules.level() >= level::PARKED_REFUSALS && index::parts(parcel.to.parts().0).is_none()
+    is_request && rules.level().parks_refusals() && index::parts(parcel.to.parts().0).is_none()
 }
 
 /// Whether a sender drops a message that has come back: its schema says so, or has marked the refusal in the document.
 fn is_dropped(body: &Body, (sender, receiver): (&Subject, &Position), rules: &dyn Rules) -> bool {
     let (service, action) = (receiver.parts().0, body.action());
-    let Some(schema) = rules.schema().filter(|_| rules.level() >= level::PARKED_REFUSALS) else {
+    let Some(schema) = rules.schema().filter(|_| rules.level().parks_refusals()) else {
         return false;
     };
     let is_marked = sender.head.exists && schema.refusal_of(service, action).0.is_some();
@@ -281,7 +280,7 @@ fn compensation<'a>(
 /// Why a message that was not refused had no effect. Without this report, its sender would show it as applied.
 fn why_ignored(body: &Body, parcel: &Parcel, rules: &dyn Rules, draft: &Draft<'_>) -> Option<String> {
     match body {
-        _ if rules.level() < level::KEPT_OUTCOMES || draft.document.is_some() => None,
+        _ if !rules.level().keeps_outcomes() || draft.document.is_some() => None,
         Body::Cancelled { by } => Some(format!("cancelled by {by}")),
         Body::Merge { .. } | Body::Delete => {
             let (schema, (service, key)) = (rules.schema()?, parcel.from.parts());
@@ -307,11 +306,11 @@ fn decide(
     rules.receive(&parcel.from, body, draft)?;
     if let Some((schema, compensation, params)) = compensation(body, parcel, rules) {
         let Some(before) = draft.after().cloned() else {
-            return refuse(Code::NotFound, format!("{} does not exist", draft.position));
+            return draft.refuse(Code::NotFound, format!("{} does not exist", draft.position));
         };
         match schema.call(compensation, params, &schema::parse(draft.position, &before)?) {
             Verdict::Write(document) => draft.document = Some(Some(document)),
-            Verdict::Refused(why) => return refuse(Code::NotAccepted, why),
+            Verdict::Refused(why) => return draft.refuse(Code::NotAccepted, why),
             Verdict::Nothing | Verdict::Delete => {}
         }
     }
@@ -323,7 +322,7 @@ fn decide(
     if let Body::Put { .. } = body {
         draft.lasts = Lasts::ForEver;
         // A schema skips the write of an unchanged document, which would keep the time to live.
-        if expires && draft.document.is_none() && rules.level() >= level::PUTS_END_EXPIRY {
+        if expires && draft.document.is_none() && rules.level().puts_end_expiry() {
             draft.document = Some(draft.before.cloned());
         }
     }
@@ -335,7 +334,7 @@ fn decide(
         && document.len() > isx_protocol::request::DOCUMENT_BYTES_MAX
     {
         let text = format!("{} would have {} bytes", draft.position, document.len());
-        return refuse(Code::TooLarge, text);
+        return draft.refuse(Code::TooLarge, text);
     }
     outbox::check(rules, draft, state)
 }
@@ -429,13 +428,5 @@ fn remember(
         wall_ms: context.wall_ms,
         body,
     };
-    outbox::park(
-        subject,
-        &parcel.from,
-        (session, number),
-        parked,
-        rules.level(),
-        state,
-        delta,
-    )
+    outbox::park(subject, &parcel.from, (session, number), parked, state, delta)
 }

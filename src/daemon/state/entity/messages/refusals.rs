@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::message::{Rejections, read_row, rejections_row};
 use crate::rows::{State, StateError};
 use isx_protocol::activity::{REJECTIONS_KEPT, Rejection};
+use isx_protocol::codec;
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::outcome::MessageState;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::reservation::OUTCOMES_KEPT;
-use isx_protocol::{codec, level};
 
 /// Session and number. A sender never uses a session twice, even for another receiver.
 type Name = (u64, u64);
@@ -43,7 +44,7 @@ pub(crate) fn record(
     sender: &Position,
     version: u64,
     refusal: Rejection,
-    level: u32,
+    level: ApplyLevel,
     state: &mut dyn State,
 ) -> Result<(), StateError> {
     let mut latest: Rejections = read_row(&rejections_row(sender), state)?.unwrap_or_default();
@@ -58,7 +59,7 @@ pub(crate) fn record(
     }
     let mut archive = match read_row(&archive_row(sender), state)? {
         Some(archive) => archive,
-        None if level < level::KEPT_OUTCOMES => return Ok(()),
+        None if !level.keeps_outcomes() => return Ok(()),
         // A row that was already full may have dropped refusals at level 1.
         None => Archive {
             kept: VecDeque::new(),

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use super::inbox::{deliver, inspect};
 use super::message::*;
 use super::outbox::acknowledge;
+use crate::entity::document::packing;
+use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::effects::NoRules;
-use crate::entity::write::machine::{self, Context, Delta};
+use crate::entity::write::machine;
 use crate::limits::OUTBOX_ENTITY_MAX;
 use crate::rows::State;
 use crate::testing::Rows;
@@ -17,6 +19,7 @@ use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{Position, RowKind, split_partner_rest, split_row_key};
 use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, Condition, Write};
 
 type Pair = (Position, Position);
@@ -86,7 +89,16 @@ impl World {
         self.next += 1;
         let write = write(self.next, of, change);
         let mut delta = Delta::default();
-        let outcome = machine::apply(&write, at(self.next), &NoRules, &mut self.rows, &mut delta).expect("rows");
+        let outcome = machine::apply(
+            &write,
+            false,
+            at(self.next),
+            &NoRules,
+            &|_| false,
+            &mut self.rows,
+            &mut delta,
+        )
+        .expect("rows");
         outcome.map(|written| written.sent).map_err(|error| error.code)
     }
 
@@ -174,7 +186,7 @@ impl World {
                 .rows
                 .get(&isx_protocol::key::row_key(&parcel.to, RowKind::Head, &[]));
             let head = head.expect("rows").expect("an entity");
-            *ticket = machine::decode_head(b"", &head).expect("a head").closed;
+            *ticket = packing::decode_head(b"", &head).expect("a head").closed;
         }
         let mut delta = Delta::default();
         let delivered = deliver(&parcel, at(self.next), &NoRules, &mut self.rows, &mut delta).expect("rows");
@@ -219,7 +231,7 @@ impl World {
             session,
             what,
         };
-        acknowledge(&known, &mut self.rows, &mut Delta::default()).expect("rows");
+        acknowledge(&known, ApplyLevel::CURRENT, &mut self.rows, &mut Delta::default()).expect("rows");
     }
 
     fn step(&mut self) {
@@ -267,7 +279,7 @@ impl World {
                         session: partner.session,
                         what: Known::Idle,
                     };
-                    acknowledge(&known, &mut self.rows, &mut Delta::default()).expect("rows");
+                    acknowledge(&known, ApplyLevel::CURRENT, &mut self.rows, &mut Delta::default()).expect("rows");
                 }
             }
             _ => {}
@@ -301,7 +313,7 @@ impl World {
                     session: partner.session,
                     what: Known::Idle,
                 };
-                acknowledge(&idle, &mut self.rows, &mut Delta::default()).expect("rows");
+                acknowledge(&idle, ApplyLevel::CURRENT, &mut self.rows, &mut Delta::default()).expect("rows");
                 let row = partner_row(&pair.0, &pair.1);
                 let partner: Option<Partner> = read_row(&row, &self.rows).expect("rows");
                 let Some(partner) = partner else { continue };
@@ -488,7 +500,16 @@ fn a_repeated_send_sends_nothing_more_and_names_the_same_message() {
     let mut rows = Rows::default();
     let mut run = |id: u64, change: Change| {
         let write = write(id, &entity("a"), change);
-        let outcome = machine::apply(&write, at(1), &NoRules, &mut rows, &mut Delta::default()).expect("rows");
+        let outcome = machine::apply(
+            &write,
+            false,
+            at(1),
+            &NoRules,
+            &|_| false,
+            &mut rows,
+            &mut Delta::default(),
+        )
+        .expect("rows");
         outcome.expect("a write")
     };
     run(1, Change::Put("{}".into()));

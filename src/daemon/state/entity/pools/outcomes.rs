@@ -10,7 +10,6 @@ use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::rows::{State, StateError};
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind};
-use isx_protocol::level;
 use isx_protocol::reservation::{OUTCOMES_KEPT, Reservation, Reservations};
 use isx_protocol::tentative::Operation;
 
@@ -49,20 +48,18 @@ pub(crate) fn ended(number: u64, draft: &Draft<'_>) -> Result<Option<Reservation
         .map(Reservation::from))
 }
 
-/// Updates an outcome that is kept.
-pub(crate) fn store(outcome: &Reservation, draft: &mut Draft<'_>) -> Result<(), StateError> {
-    // The list does not grow, so the level has no effect.
-    add(outcome, level::BASE, draft)
-}
-
-/// Adds an outcome, and drops an old one if there are too many.
-pub(crate) fn add(outcome: &Reservation, level: u32, draft: &mut Draft<'_>) -> Result<(), StateError> {
+/// Adds or updates an outcome, and drops an old one if there are too many.
+pub(crate) fn add(outcome: &Reservation, draft: &mut Draft<'_>) -> Result<(), StateError> {
     let (mut kept, number) = (kept_numbers(draft)?, outcome.operation.operation);
     if !kept.contains(&number) {
         kept.push(number);
     }
     if kept.len() > OUTCOMES_KEPT {
-        let candidates = if level >= level::WORKFLOWS { OUTCOMES_KEPT } else { 0 };
+        let candidates = if draft.level.drops_settled_outcomes_first() {
+            OUTCOMES_KEPT
+        } else {
+            0
+        };
         let oldest = kept.remove(oldest_settled(&kept[..candidates], draft)?.unwrap_or(0));
         write::<Reservation>(draft, &outcome_rest(oldest), None);
     }

@@ -95,7 +95,7 @@ pub(crate) fn refund(operation: u64, amount: Option<i64>, draft: &mut Draft<'_>)
     }
     if amount > 0 {
         known.refunding += amount;
-        outcomes::store(&known, draft)?;
+        outcomes::add(&known, draft)?;
         let (resource, period) = (known.operation.resource, known.period);
         draft.send(
             known.operation.holder,
@@ -133,12 +133,7 @@ pub(crate) fn check_resets(commit: &Commit, rules: &dyn Rules, draft: &mut Draft
     }
 }
 
-pub(crate) fn receive(
-    from: &Position,
-    message: &Settlement,
-    level: u32,
-    draft: &mut Draft<'_>,
-) -> Result<(), StateError> {
+pub(crate) fn receive(from: &Position, message: &Settlement, draft: &mut Draft<'_>) -> Result<(), StateError> {
     match *message {
         Settlement::Confirm { operation, amount } => take(from, operation, Some(amount), draft)?,
         Settlement::Confirmed {
@@ -149,7 +144,7 @@ pub(crate) fn receive(
             if let Some(ended) = tentative::learn(from, operation, OperationState::Confirmed, 0, "", draft)? {
                 let mut outcome = Reservation::from(ended);
                 (outcome.confirmed, outcome.period) = (amount, period);
-                outcomes::add(&outcome, level, draft)?;
+                outcomes::add(&outcome, draft)?;
             }
         }
         Settlement::Refund {
@@ -188,7 +183,7 @@ pub(crate) fn receive(
                             "not refunded: the pool was reset or deleted after the confirm".to_owned()
                     }
                 }
-                outcomes::store(&outcome, draft)?;
+                outcomes::add(&outcome, draft)?;
             }
         }
     }

@@ -20,14 +20,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{outcomes, settlement};
 use crate::entity::timers::timer;
-use crate::entity::write::draft::{Draft, Stop, refuse};
+use crate::entity::write::draft::{Draft, Stop};
 use crate::entity::write::effects::Rules;
 use crate::rows::StateError;
 use isx_protocol::activity::{Body, OperationState};
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, message_rest};
-use isx_protocol::level;
 use isx_protocol::reservation::Settlement;
 use isx_protocol::schema::document::Document;
 use isx_protocol::schema::number;
@@ -96,7 +95,7 @@ pub(crate) fn reserve(
     let mut requests: Requests = read(draft, &requests_rest())?.unwrap_or_default();
     if requests.open >= OPEN_OPERATIONS_MAX {
         let text = format!("{} has {OPEN_OPERATIONS_MAX} operations open", draft.position);
-        return refuse(Code::TooManyOperations, text);
+        return draft.refuse(Code::TooManyOperations, text);
     }
     if requests.last == 0 {
         requests.last = draft.floors.reservations;
@@ -142,7 +141,7 @@ pub(crate) fn decide(holder: &Position, number: u64, wanted: Stage, draft: &mut 
                 "confirmed"
             };
             let text = format!("operation {number} with {holder} is being {being} already");
-            return refuse(Code::OperationIsOver, text);
+            return draft.refuse(Code::OperationIsOver, text);
         }
     }
     known.stage = wanted;
@@ -164,13 +163,13 @@ fn decided_before(holder: &Position, number: u64, wanted: Stage, draft: &Draft<'
             "{} has no operation {number} with {holder}, or not any more",
             draft.position
         );
-        return refuse(Code::NoSuchOperation, text);
+        return draft.refuse(Code::NoSuchOperation, text);
     };
     match (wanted, state) {
         (Stage::Confirming, OperationState::Confirmed) | (Stage::Cancelling, OperationState::Cancelled) => Ok(()),
         _ => {
             let text = format!("operation {number} with {holder} is {state}");
-            refuse(Code::OperationIsOver, text)
+            draft.refuse(Code::OperationIsOver, text)
         }
     }
 }
@@ -246,14 +245,14 @@ pub(crate) fn receive(
         } => set_aside(from, *operation, resource, *amount, *ttl_ms, rules, draft)?,
         // A recovery stands in for a lost reservation with one of nothing, whose timer may not have fired yet.
         Body::Confirm { operation } | Body::Settlement(Settlement::Confirm { operation, .. })
-            if rules.level() >= level::RECOVERY_IN_PLACE
+            if rules.level().recovers_in_place()
                 && read::<Reservation>(draft, &reservation_rest(from, *operation))?
                     .is_some_and(|held| held.amount == 0) =>
         {
             expire(from, *operation, draft)?;
         }
         Body::Confirm { operation } => settlement::take(from, *operation, None, draft)?,
-        Body::Settlement(message) => settlement::receive(from, message, rules.level(), draft)?,
+        Body::Settlement(message) => settlement::receive(from, message, draft)?,
         Body::Cancel { operation } => release(from, *operation, OperationState::Cancelled, draft)?,
         Body::Decided {
             operation,
@@ -262,9 +261,9 @@ pub(crate) fn receive(
             reason,
         } => {
             if let Some(ended) = learn(from, *operation, *state, *until_ms, reason, draft)?
-                && (rules.level() >= level::KEPT_OUTCOMES || outcomes::has_rows(draft)?)
+                && (rules.level().keeps_outcomes() || outcomes::has_rows(draft)?)
             {
-                outcomes::add(&ended.into(), rules.level(), draft)?;
+                outcomes::add(&ended.into(), draft)?;
             }
         }
         _ => return Ok(false),
@@ -412,10 +411,10 @@ pub(crate) fn check_pools(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<()
                     "{} operations of others are open at {}, with {} of its {resource}",
                     sums.open, draft.position, sums.reserved
                 );
-                return refuse(Code::PoolInUse, text);
+                return draft.refuse(Code::PoolInUse, text);
             }
             write::<Sums>(draft, &rest, None);
-            if rules.level() >= level::COMMITS {
+            if rules.level().has_pool_periods() {
                 settlement::start_period(resource, draft)?;
             }
             continue;
@@ -423,18 +422,18 @@ pub(crate) fn check_pools(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<()
         let fields = fields.get_or_insert_with(|| Document::parse(document).unwrap_or_else(|_| Document::empty()));
         let total = whole_number(fields, resource);
         if i128::from(total) < i128::from(sums.reserved) + i128::from(sums.confirmed) {
-            if rules.level() >= level::COMMITS {
+            if rules.level().has_pool_periods() {
                 let text = format!(
                     "`{resource}` of {} cannot be {total}: {} is reserved and {} is confirmed",
                     draft.position, sums.reserved, sums.confirmed
                 );
-                return refuse(Code::PoolInUse, text);
+                return draft.refuse(Code::PoolInUse, text);
             }
             let text = format!(
                 "{} of {} reserve {} of its {resource} and have taken {}; {total} would be too little",
                 sums.open, draft.position, sums.reserved, sums.confirmed
             );
-            return refuse(Code::PoolInUse, text);
+            return draft.refuse(Code::PoolInUse, text);
         }
     }
 

@@ -6,14 +6,16 @@ use bytes::Bytes;
 use super::pool;
 use super::tentative::{Reservation, Sums, operations, reservation_rest, sums_rest};
 use crate::budget::Budgeted;
+use crate::entity::document::packing;
 use crate::entity::messages::inbox::deliver;
 use crate::entity::messages::message::*;
 use crate::entity::messages::outbox::acknowledge;
 use crate::entity::timers::due;
 use crate::entity::timers::timer::Timer;
+use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop};
 use crate::entity::write::effects::{NoRules, Rules};
-use crate::entity::write::machine::{self, Context, Delta};
+use crate::entity::write::machine;
 use crate::limits::LOOK_ROWS_MAX;
 use crate::rows::State;
 use crate::testing::Rows;
@@ -23,6 +25,7 @@ use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{KeyRange, Position, RowKind, row_key, split_partner_rest, split_row_key, work_key};
 use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, Condition, Entity, Write, Written};
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::tentative::*;
@@ -30,12 +33,12 @@ use isx_protocol::units::ENTITY_TTL;
 
 /// A budget that others may reserve of, and nothing else.
 struct Budget {
-    level: Option<u32>,
+    level: Option<ApplyLevel>,
 }
 
 impl Rules for Budget {
-    fn level(&self) -> u32 {
-        self.level.unwrap_or(isx_protocol::level::BASE)
+    fn level(&self) -> ApplyLevel {
+        self.level.unwrap_or(ApplyLevel::FIRST)
     }
     fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
         NoRules.follow(draft)
@@ -53,7 +56,7 @@ struct World {
     rows: Rows,
     clock_ms: u64,
     requests: u64,
-    level: Option<u32>,
+    level: Option<ApplyLevel>,
 }
 
 fn entity(name: &str) -> Position {
@@ -95,8 +98,10 @@ impl World {
         let mut delta = Delta::default();
         let outcome = machine::apply(
             &write,
+            false,
             context,
             &Budget { level: self.level },
+            &|_| false,
             &mut self.rows,
             &mut delta,
         )
@@ -170,7 +175,7 @@ impl World {
         let filed = read_filed(from, to, first, &self.rows).expect("rows");
         let letter = filed.expect("outstanding").letter();
         let closed = self.rows.get(&row_key(to, RowKind::Head, &[])).expect("rows");
-        let closed = closed.map_or(0, |head| machine::decode_head(b"", &head).expect("a head").closed);
+        let closed = closed.map_or(0, |head| packing::decode_head(b"", &head).expect("a head").closed);
         let parcel = Parcel {
             slot: 0,
             from: from.clone(),
@@ -206,7 +211,7 @@ impl World {
             session,
             what,
         };
-        acknowledge(&known, &mut self.rows, &mut Delta::default()).expect("rows");
+        acknowledge(&known, ApplyLevel::CURRENT, &mut self.rows, &mut Delta::default()).expect("rows");
     }
 
     /// All messages arrive, and all that they cause.
@@ -396,7 +401,7 @@ fn after_the_deadline_the_holder_gives_back_and_never_confirms() {
 #[test]
 fn a_reservation_that_a_recovery_has_lost_is_never_confirmed() {
     let mut world = World::with_budget(100);
-    world.level = Some(isx_protocol::level::RECOVERY_IN_PLACE);
+    world.level = Some(ApplyLevel::CURRENT);
     let lost = world.reserve("p", 60, 1_000).expect("asked");
     world.pass_all();
     let stand_in = Reservation {

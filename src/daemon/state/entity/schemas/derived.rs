@@ -3,19 +3,19 @@ use std::collections::BTreeSet;
 
 use super::schema::{RELINK, unlink};
 use crate::entity::timers::schedule;
-use crate::entity::write::draft::{Draft, Stop, refuse};
+use crate::entity::write::draft::{Draft, Stop};
 use crate::entity::write::effects::Rules;
 use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, check_entity_key};
-use isx_protocol::level;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::schema::bundle::Ruleset;
 use isx_protocol::schema::column::instant_entry_of;
 use isx_protocol::schema::rebuild::{LINKS, TIMERS};
 use isx_protocol::schema::{Document, Schema, included, index};
 
 /// The keys in `target` that an entity maintains: its entries in an index, or its parent in a service.
-pub fn keys(schema: &Schema, target: &str, key: &str, document: &[u8], level: u32) -> BTreeSet<String> {
+pub fn keys(schema: &Schema, target: &str, key: &str, document: &[u8], level: ApplyLevel) -> BTreeSet<String> {
     let Ok(document) = Document::parse(document) else {
         return BTreeSet::new();
     };
@@ -23,7 +23,7 @@ pub fn keys(schema: &Schema, target: &str, key: &str, document: &[u8], level: u3
         let values = schema
             .index(name)
             .into_iter()
-            .flat_map(|field| field.entry_values(&document, level));
+            .flat_map(|field| field.entry_values_at(&document, level));
         return values.map(|value| index::entry_key(&value, key)).collect();
     }
     let parents = schema.parents_of(&document).into_iter();
@@ -40,10 +40,10 @@ pub(crate) fn resend(
     updated_ms: u64,
     draft: &mut Draft<'_>,
 ) -> Result<(), Stop> {
-    if field == TIMERS && rules.level() >= level::LASTING_TIMERS {
+    if field == TIMERS && rules.level().has_lasting_timers() {
         return schedule::renew(rules, draft);
     }
-    let rebuilds = rules.level() >= level::QUERIES;
+    let rebuilds = rules.level().rebuilds_derived_data();
     if let (true, Some(parent), Some(ruleset)) = (rebuilds, field.strip_prefix(LINKS), rules.ruleset()) {
         return relink(ruleset, parent, stale, draft);
     }
@@ -53,7 +53,7 @@ pub(crate) fn resend(
     let schema = schema.filter(|schema| schema.index(field).is_some());
     if schema.is_some() != indexed {
         let text = format!("the shard of {position} has not heard of the newest schema of {service}");
-        return refuse(Code::SchemaBehind, text);
+        return draft.refuse(Code::SchemaBehind, text);
     }
     let index = index::service_of(service, field);
     let own = schema
@@ -63,7 +63,7 @@ pub(crate) fn resend(
     for entry in stale {
         if index::entity_of(entry) != Some(key) {
             let text = format!("the entry `{entry}` of {index} is not about {position}");
-            return refuse(Code::BadRequest, text);
+            return draft.refuse(Code::BadRequest, text);
         }
         // Level 1 clients that drop an index do not name its instants.
         let instant = instant_entry_of(entry).filter(|_| rebuilds && !indexed);
@@ -96,10 +96,10 @@ fn relink(rules: &Ruleset, service: &str, stale: &[String], draft: &mut Draft<'_
     }
     let Some(parent) = schema.parent_field(service).and(rules.related.get(service)) else {
         let text = format!("the schema of {} has no parent in `{service}`", schema.service);
-        return refuse(Code::SchemaBehind, text);
+        return draft.refuse(Code::SchemaBehind, text);
     };
     let json = draft.before.cloned().unwrap_or_default();
-    let own = keys(schema, service, "", &json, level::QUERIES);
+    let own = keys(schema, service, "", &json, draft.level);
     for key in stale.iter().filter(|&key| !own.contains(key)) {
         let relation = RELINK.to_owned();
         draft.send(Position::new(service, key), Body::Leave { relation });

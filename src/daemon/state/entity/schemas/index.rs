@@ -20,7 +20,7 @@ pub(crate) fn follow(
     draft: &mut Draft<'_>,
 ) {
     for field in schema.indexes() {
-        let values = |document: &Document<'_>| field.entry_values(document, draft.level);
+        let values = |document: &Document<'_>| field.entry_values_at(document, draft.level);
         let [old, new] = [before, after].map(|document| document.map(values).unwrap_or_default());
         let service = index::service_of(&schema.service, &field.name);
         for value in old.difference(&new) {

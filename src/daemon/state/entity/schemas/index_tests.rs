@@ -197,10 +197,12 @@ fn a_service_without_a_schema_has_no_index() {
     };
     let outcome = crate::entity::write::machine::apply(
         &write,
+        false,
         super::schema_tests::CONTEXT,
         &NoRules,
+        &|_| false,
         &mut world.rows,
-        &mut crate::entity::write::machine::Delta::default(),
+        &mut crate::entity::write::context::Delta::default(),
     );
     assert_eq!(
         outcome.expect("readable").expect_err("no index").code,

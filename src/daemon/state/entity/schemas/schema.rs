@@ -20,14 +20,13 @@ use crate::entity::messages::broadcast;
 use crate::entity::messages::message::{Outgoing, read_row};
 use crate::entity::messages::outbox;
 use crate::entity::timers::schedule;
-use crate::entity::write::draft::{Draft, Stop, outcome, refuse};
+use crate::entity::write::draft::{Draft, Stop, outcome};
 use crate::entity::write::effects::{Rules, receive_plainly};
 use crate::rows::{State, StateError};
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{Position, RowKind, row_key};
-use isx_protocol::legacy;
 use isx_protocol::schema::accept::{self, Verdict};
 use isx_protocol::schema::action::{Hindrance, Transition};
 use isx_protocol::schema::bundle::Ruleset;
@@ -93,13 +92,13 @@ impl Rules for BySchema<'_> {
         let own = if is_as_written {
             bytes.clone()
         } else {
-            document.encode()
+            document.encode_at(draft.level)
         };
         let limit = self.0.own.schema.limits.document_bytes;
         if own.len() > limit {
             let (position, length) = (draft.position, own.len());
             let text = format!("{position} would have {length} bytes; its schema allows {limit}");
-            return refuse(Code::TooLarge, text);
+            return draft.refuse(Code::TooLarge, text);
         }
         draft.document = Some(Some(own));
         if self.may_move_timers(before.as_ref(), &document, draft.revision) {
@@ -125,7 +124,7 @@ impl Rules for BySchema<'_> {
                     Verdict::Nothing => {}
                     Verdict::Write(document) => draft.document = Some(Some(document)),
                     Verdict::Delete => draft.document = Some(None),
-                    Verdict::Refused(why) => return refuse(Code::NotAccepted, why),
+                    Verdict::Refused(why) => return draft.refuse(Code::NotAccepted, why),
                 }
                 Ok(())
             }
@@ -189,10 +188,10 @@ impl BySchema<'_> {
         let earlier = draft.sends.len();
         let has_children = self.record(draft, &change, false)?;
         if has_children
-            && draft.level >= isx_protocol::level::BROADCASTS
+            && draft.level.pages_broadcasts()
             && (draft.sends.len() > crate::knobs::unpaged_sends_max()
                 || broadcast::is_pending(draft.position, None, draft.state)?
-                || outcome(outbox::check_bounds(draft, draft.level, draft.state))?.is_err())
+                || outcome(outbox::check_bounds(draft, draft.state))?.is_err())
         {
             draft.sends.truncate(earlier);
             self.record(draft, &change, true)?;
@@ -221,12 +220,12 @@ impl BySchema<'_> {
                     "the action `{action}` of {} would bring along {bytes} bytes, too many",
                     draft.position
                 );
-                return refuse(Code::TooLarge, text);
+                return draft.refuse(Code::TooLarge, text);
             }
             Err(Hindrance::HasChildren(has)) => {
                 let keys = child_keys(draft, &has.relation, SENDS_MAX)?;
                 let count = match keys.len() {
-                    count if count > SENDS_MAX && draft.level >= isx_protocol::level::BROADCASTS => {
+                    count if count > SENDS_MAX && draft.level.pages_broadcasts() => {
                         format!("over {SENDS_MAX}")
                     }
                     count => count.to_string(),
@@ -235,7 +234,7 @@ impl BySchema<'_> {
                     "{} has {} in `{}`, such as {}/{}, and its schema does not let it leave them behind",
                     draft.position, count, has.relation, has.service, keys[0]
                 );
-                return refuse(Code::HasChildren, text);
+                return draft.refuse(Code::HasChildren, text);
             }
         };
         for send in sends {
@@ -305,7 +304,7 @@ impl BySchema<'_> {
         if let Some(bytes) = draft.before.filter(|_| acts && !known.attached) {
             let bodies = self.0.on_attach(relation, &parse(draft.position, bytes)?);
             for body in bodies.or_else(|bytes| {
-                refuse(
+                draft.refuse(
                     Code::TooLarge,
                     format!("the actions on `attach` would send {bytes} bytes"),
                 )
@@ -337,7 +336,7 @@ impl BySchema<'_> {
         let before = parse(draft.position, bytes)?;
         let text = accept::mark_text(service, key, reason);
         if let Some(after) = schema.marked(field, &text, &before) {
-            draft.document = Some(Some(after.encode()));
+            draft.document = Some(Some(after.encode_at(draft.level)));
         }
         Ok(())
     }
@@ -391,7 +390,7 @@ fn child_keys(draft: &Draft<'_>, relation: &str, limit: usize) -> Result<Vec<Str
     let mut keys = Vec::new();
     draft.scan(RowKind::Relation, &prefix, &mut |rest, _| {
         keys.push(String::from_utf8_lossy(&rest[prefix.len()..]).into_owned());
-        match legacy::exceeds(keys.len(), limit) {
+        match draft.level.exceeds(keys.len(), limit) {
             false => ControlFlow::Continue(()),
             true => ControlFlow::Break(()),
         }

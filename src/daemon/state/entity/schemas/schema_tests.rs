@@ -9,8 +9,9 @@ use crate::entity::messages::inbox::deliver;
 use crate::entity::messages::message::*;
 use crate::entity::messages::outbox::acknowledge;
 use crate::entity::messages::traces;
+use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::effects::{NoRules, Rules};
-use crate::entity::write::machine::{self, Context, Delta};
+use crate::entity::write::machine;
 use crate::testing::Rows;
 use isx_protocol::activity::{ActivityAction, Body, Sent};
 use isx_protocol::change::{Trace, TraceState};
@@ -18,6 +19,7 @@ use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{Position, RowKind, split_partner_rest, split_row_key};
 use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, Condition, Write};
 use isx_protocol::schema::bundle::{Bundle, Ruleset, SchemaText};
 use isx_protocol::schema::document::Document;
@@ -78,7 +80,15 @@ impl World {
     pub(crate) fn repeat(&mut self, write: &Write) -> Result<Vec<Sent>, (Code, String)> {
         let rules = BySchema(&self.rules[&write.service]);
         let rules: &dyn Rules = &rules;
-        let outcome = machine::apply(write, CONTEXT, rules, &mut self.rows, &mut Delta::default());
+        let outcome = machine::apply(
+            write,
+            false,
+            CONTEXT,
+            rules,
+            &|_| false,
+            &mut self.rows,
+            &mut Delta::default(),
+        );
         let outcome = outcome.expect("rows can be read");
         outcome
             .map(|written| written.sent)
@@ -158,7 +168,8 @@ impl World {
                         session: partner.session,
                         what: Known::Applied(last),
                     };
-                    acknowledge(&known, &mut self.rows, &mut Delta::default()).expect("rows can be read");
+                    acknowledge(&known, ApplyLevel::CURRENT, &mut self.rows, &mut Delta::default())
+                        .expect("rows can be read");
                     return;
                 }
                 Receipt::Ticket { closed } => ticket = Some(closed),

@@ -35,7 +35,7 @@ pub fn fire(
     }
     let mut subject = Subject::load(timer.entity.clone(), rules, state)?;
     if timer.what == of_broadcast() {
-        broadcast::advance(&mut subject, rules.level(), context, state, delta)?;
+        broadcast::advance(&mut subject, context, state, delta)?;
         subject.store(state, delta);
         return Ok(());
     }

@@ -2,7 +2,6 @@
 use isx_protocol::activity::{Body, Rejection};
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{Origin, reason_text};
-use isx_protocol::level;
 use isx_protocol::timer::reason_prefix;
 
 use crate::entity::document::subject::Subject;
@@ -22,8 +21,8 @@ pub(crate) fn park(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<bool, StateError> {
-    let (Origin::Timer { name, due_ms }, Body::Call { action, params }, level::PARKED_REFUSALS..) =
-        (origin, call, rules.level())
+    let (Origin::Timer { name, due_ms }, Body::Call { action, params }, true) =
+        (origin, call, rules.level().parks_refusals())
     else {
         return Ok(false);
     };
@@ -57,7 +56,7 @@ pub(crate) fn park(
         wall_ms,
         body,
     };
-    outbox::park(subject, &own, (0, 0), parked, rules.level(), state, delta).map(|()| true)
+    outbox::park(subject, &own, (0, 0), parked, state, delta).map(|()| true)
 }
 
 /// Turns a retried message back into the call that it was, and returns its timer.

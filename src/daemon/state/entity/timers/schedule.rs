@@ -4,7 +4,6 @@ use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::inbox::Origin;
 use isx_protocol::key::{Position, RowKind};
-use isx_protocol::level::LASTING_TIMERS;
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::timer::{Schedule, TIMERS_MAX, Timer};
 use serde::{Deserialize, Serialize};
@@ -20,6 +19,7 @@ use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::entity::write::effects::Rules;
 use crate::history::recorder;
+use crate::released;
 use crate::rows::{State, StateError};
 
 pub(crate) const TIMERS: u8 = b't';
@@ -91,7 +91,7 @@ pub(crate) fn replace(name: &str, new: Option<Timer>, is_declared: bool, draft: 
     }
     if let Some(timer) = new {
         let pending = || all.iter().filter(|named| named.stage != Stage::Fired).count();
-        if all.len() >= TIMERS_MAX && (draft.level < LASTING_TIMERS || pending() >= TIMERS_MAX) && !draft.is_run {
+        if all.len() >= TIMERS_MAX && (!draft.level.has_lasting_timers() || pending() >= TIMERS_MAX) && !draft.is_run {
             return refuse(
                 Code::TooLarge,
                 format!("{} already has {TIMERS_MAX} timers", draft.position),
@@ -140,7 +140,6 @@ pub(crate) fn set(name: &str, new: Option<&Timer>, rules: &dyn Rules, draft: &mu
             ),
         );
     }
-    draft.level = rules.level();
     replace(name, new.cloned(), false, draft)
 }
 
@@ -172,7 +171,6 @@ pub(crate) fn restore(timer: &Timer, has_fired: bool, rules: &dyn Rules, draft: 
 
 /// Drafts the timers that the current schema gives to an entity that is not being changed.
 pub(crate) fn renew(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
-    draft.level = rules.level();
     match (rules.schema(), draft.before.map(|json| Document::parse(json))) {
         (Some(schema), Some(Ok(document))) => follow(schema, &document, draft),
         _ => Ok(()),
@@ -182,23 +180,11 @@ pub(crate) fn renew(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop
 /// Makes the entity's declared timers those that the schema gives to this document.
 pub(crate) fn follow(schema: &Schema, document: &Document<'_>, draft: &mut Draft<'_>) -> Result<(), Stop> {
     let known = drafted(draft)?;
-    if draft.level >= LASTING_TIMERS {
-        let wanted = declared::wanted(&known, schema, document, draft.context.wall_ms);
-        declared::rewrite(&known, &wanted, draft);
-        return Ok(());
+    if !draft.level.has_lasting_timers() {
+        return released::entity::follow_timers(&known, schema, document, draft);
     }
-    for old in known.iter().filter(|old| old.is_declared) {
-        if !schema.timers().any(|rule| rule.timer.name == old.timer.name) {
-            replace(&old.timer.name, None, true, draft)?;
-        }
-    }
-    for rule in schema.timers() {
-        let (name, wanted) = (&rule.timer.name, rule.timer_for(document));
-        let old = known.iter().find(|old| old.timer.name == *name);
-        if old.map(|old| &old.timer) != wanted.as_ref() {
-            replace(name, wanted, true, draft)?;
-        }
-    }
+    let wanted = declared::wanted(&known, schema, document, draft.context.wall_ms);
+    declared::rewrite(&known, &wanted, draft);
     Ok(())
 }
 
@@ -369,7 +355,7 @@ fn adopt_schema(
     }
     let mut draft = subject.draft(context, 0, state);
     // Below level 3, a new timer that does not fit is left out, and the outdated one goes in any case.
-    let _ = crate::entity::write::draft::outcome(match rules.level() >= LASTING_TIMERS {
+    let _ = crate::entity::write::draft::outcome(match rules.level().has_lasting_timers() {
         true => renew(rules, &mut draft),
         false => {
             replace(&named.timer.name, None, true, &mut draft).and_then(|()| follow(schema, &document, &mut draft))

@@ -6,8 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::entity::write::context::Delta;
-pub use crate::entity::write::context::TimerNews;
+use crate::entity::write::context::{Delta, TimerNews};
 use crate::rows::State;
 use isx_protocol::codec;
 use isx_protocol::id::RequestId;
@@ -103,6 +102,3 @@ const NAMED: u8 = 3;
 const NAMED_WALL: u8 = 4;
 const CALL: u8 = 5;
 const JOURNAL: u8 = 6;
-
-#[doc(hidden)]
-pub use super::due::fire;

@@ -50,7 +50,7 @@ impl Draft<'_> {
             opened: self.opened,
             timers: self.timers,
             depth: self.depth,
-            clears_inbox: self.level >= isx_protocol::level::LASTING_TIMERS && !self.is_handler,
+            clears_inbox: self.level.has_lasting_timers() && !self.is_handler,
         }
     }
 }
@@ -155,7 +155,7 @@ impl Subject {
             entry.finish(self, &sent, context, state, delta);
         }
         // The schema does not tell: a run stays a run after its service has stopped being a workflow.
-        if deletes_entity && self.level >= isx_protocol::level::WORKFLOWS {
+        if deletes_entity && self.level.runs_workflows() {
             workflow::deleted(self, context, state, delta)?;
         }
         Ok(sent)

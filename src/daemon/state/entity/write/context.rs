@@ -46,7 +46,6 @@ pub struct Delta {
     /// Changes of inboxes.
     pub inboxes: crate::entity::handlers::News,
     /// The rows of retained history that it wrote.
-    #[doc(hidden)]
     pub history: crate::history::recorder::Recorder,
 }
 
@@ -80,7 +79,6 @@ pub struct Noted {
 
 impl Noted {
     /// About how much memory it takes. Unit: bytes.
-    #[doc(hidden)]
     pub fn size(&self) -> usize {
         let cause = match &self.cause {
             Some(Cause::Message { from, .. }) => from.len(),

@@ -8,13 +8,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::effects::NoRules;
-use super::machine::Delta;
 use crate::entity::handlers as queue;
 use crate::entity::messages::inbox::deliver;
 use crate::entity::messages::message::*;
 use crate::entity::messages::outbox::acknowledge;
 use crate::entity::messages::tests::check_kept;
 use crate::entity::schemas::schema::BySchema;
+use crate::entity::write::context::Delta;
 use crate::limits::{MADE_BYTES_MAX, OUTBOX_ENTITY_BYTES_MAX};
 use crate::rows::State;
 use crate::testing::Rows;
@@ -26,6 +26,7 @@ use isx_protocol::error::Code;
 use isx_protocol::inbox::{BATCH_MAX, HandlerResult, Outcome};
 use isx_protocol::key::Position;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, DOCUMENT_BYTES_MAX};
 use isx_protocol::reservation::Settlement;
 
@@ -140,7 +141,7 @@ fn a_message_for_many_is_written_once() {
             session: nth as u64 + 1,
             what: Known::Applied(1),
         };
-        acknowledge(&known, &mut rows, &mut Delta::default()).expect("rows");
+        acknowledge(&known, ApplyLevel::CURRENT, &mut rows, &mut Delta::default()).expect("rows");
     }
     check_kept(&whole(), &rows).expect("counted");
     assert_eq!(

@@ -15,8 +15,8 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::json;
 use isx_protocol::key::{Position, RowKind, row_key};
-use isx_protocol::legacy;
 use isx_protocol::reclaim::Floors;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
 use isx_protocol::schema::ChangeKind;
 
@@ -46,8 +46,8 @@ pub struct Draft<'a> {
     pub lasts: Lasts,
     /// Messages to be recorded, in order.
     pub sends: Vec<Outgoing>,
-    /// The shard's feature level, while a schema follows the change.
-    pub level: u32,
+    /// The level by which the change is applied.
+    pub level: ApplyLevel,
     pub floors: Floors,
     /// A handler's commit may fill the outbox as far as a message may.
     pub(crate) is_handler: bool,
@@ -104,7 +104,7 @@ impl<'a> Draft<'a> {
             id: RequestId::default(),
             kind: None,
             revision: 0,
-            level: isx_protocol::level::BASE,
+            level: ApplyLevel::FIRST,
             schema: None,
             document: None,
             lasts: Lasts::AsBefore,
@@ -137,6 +137,18 @@ impl<'a> Draft<'a> {
     /// Sets a timer of the entity, or takes it away.
     pub(crate) fn set_timer(&mut self, what: Bytes, due_ms: Option<u64>) {
         self.timers.push((what, due_ms));
+    }
+
+    /// [`refuse`] by the rules of this change's level.
+    pub(crate) fn refuse<T>(&self, code: Code, text: impl Into<String>) -> Result<T, Stop> {
+        if self.level.trims_refusals() {
+            return refuse(code, text);
+        }
+        // `WireError::new` removes some phrases, and a schema's reason may contain them.
+        Err(Stop::Refused(WireError {
+            text: text.into(),
+            ..WireError::new(code, "")
+        }))
     }
 
     /// The document as it will be.
@@ -232,15 +244,8 @@ impl From<WireError> for Stop {
     }
 }
 
-/// A refusal with its words.
+/// A refusal with its words. Code that level 0 can reach uses [`Draft::refuse`].
 pub fn refuse<T>(code: Code, text: impl Into<String>) -> Result<T, Stop> {
-    if legacy::is_active() {
-        // `WireError::new` removes some phrases, and a schema's reason may contain them.
-        return Err(Stop::Refused(WireError {
-            text: text.into(),
-            ..WireError::new(code, "")
-        }));
-    }
     Err(Stop::Refused(WireError::new(code, text)))
 }
 
@@ -254,9 +259,10 @@ pub(crate) fn outcome<T>(result: Result<T, Stop>) -> Result<Result<T, WireError>
 }
 
 /// The document that a merge patch makes.
-pub fn patched(position: &Position, before: &[u8], patch: &[u8]) -> Result<Bytes, WireError> {
+pub fn patched(draft: &Draft<'_>, before: &[u8], patch: &[u8]) -> Result<Bytes, WireError> {
+    let position = draft.position;
     let bad = |why| WireError::new(Code::BadDocument, format!("the patch for {position}: {why}"));
-    let document = json::merge_patch(before, patch).map_err(bad)?;
+    let document = json::merge_patch_at(before, patch, draft.level).map_err(bad)?;
     if document.len() > DOCUMENT_BYTES_MAX {
         let text = format!("{position} would have {} bytes", document.len());
         return Err(WireError::new(Code::TooLarge, text));

@@ -1,12 +1,12 @@
 //! What a schema has to say about a change: which messages follow from it, and what a receiver accepts.
 //!
 //! The machine decides everything else. Without a schema nothing follows, and put, merge and delete are accepted.
-use super::draft::{Draft, Stop, patched, refuse};
+use super::draft::{Draft, Stop, patched};
 use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::reclaim::Floors;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::schema::Schema;
 
 /// A service's rules, as its shard knows them. Deterministic: what they decide depends on the draft alone.
@@ -19,9 +19,9 @@ pub trait Rules {
     /// sees the result, if the document changes.
     fn receive(&self, from: &Position, body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop>;
 
-    /// The shard's feature level.
-    fn level(&self) -> u32 {
-        level::BASE
+    /// The level by which the entry is applied.
+    fn level(&self) -> ApplyLevel {
+        ApplyLevel::FIRST
     }
 
     /// Where the counters of a key without rows start.
@@ -42,17 +42,6 @@ pub trait Rules {
     /// The service's schema.
     fn schema(&self) -> Option<&Schema> {
         self.ruleset().map(|rules| &*rules.own.schema)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `Rules::schema`")]
-    fn indexed(&self, field: &str, draft: &Draft<'_>) -> Result<Option<Option<String>>, Stop> {
-        let document = draft
-            .before
-            .map(|bytes| crate::entity::schemas::schema::parse(draft.position, bytes))
-            .transpose()?;
-        let field = self.schema().and_then(|schema| schema.index(field));
-        Ok(field.map(|field| field.indexed(&document?)))
     }
 
     /// The integer fields that others may reserve of.
@@ -86,12 +75,10 @@ impl Rules for NoRules {
 }
 
 /// Rules for the simulator: `relay` sets a field and calls the next entity of its list to do the same; `budget` is a pool.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RelayRules;
 
 /// What a `relay` is called with.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Relay {
     /// The field that each sets.
@@ -123,7 +110,7 @@ impl Rules for RelayRules {
         };
         let relay: Result<Relay, _> = serde_json::from_slice(params);
         let Some(mut relay) = relay.ok().filter(|_| action == "relay") else {
-            return refuse(Code::NotAccepted, format!("`{action}` is not known"));
+            return draft.refuse(Code::NotAccepted, format!("`{action}` is not known"));
         };
         let patch = format!(r#"{{"{}":{}}}"#, relay.field, relay.value).into();
         receive_plainly(&Body::Merge { patch }, draft)?;
@@ -144,8 +131,8 @@ pub fn receive_plainly(body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
     match body {
         Body::Put { document } => draft.document = Some(Some(document.clone())),
         Body::Merge { patch } => match draft.before {
-            Some(before) => draft.document = Some(Some(patched(draft.position, before, patch)?)),
-            None => return refuse(Code::NotFound, format!("there is no {}", draft.position)),
+            Some(before) => draft.document = Some(Some(patched(draft, before, patch)?)),
+            None => return draft.refuse(Code::NotFound, format!("there is no {}", draft.position)),
         },
         Body::Delete if draft.before.is_some() => draft.document = Some(None),
         // What is to be gone is gone. And what a sender is told of its own messages is noted by the machine.
@@ -167,7 +154,7 @@ pub fn receive_plainly(body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
         | Body::Cancel { .. } => {
             let (service, _) = draft.position.parts();
             let text = format!("the service `{service}` has no schema that accepts `{}`", body.action());
-            return refuse(Code::NotAccepted, text);
+            return draft.refuse(Code::NotAccepted, text);
         }
     }
     Ok(())

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use super::context::{Context, Delta};
-use super::draft::{self, Draft, Lasts, Stop, refuse};
+use super::context::{Context, Delta};
+use super::draft::{self, Draft, Lasts, Stop, patched};
 use super::effects::Rules;
 use super::parts;
 use crate::entity::document::head::{Head, Remembered};
-pub use crate::entity::document::packing::{decode_current, decode_head};
+use crate::entity::document::packing::{decode_current, decode_head};
 use crate::entity::document::past;
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers::{arrival, operate, view};
@@ -26,6 +26,7 @@ use crate::entity::pools::tentative;
 use crate::history::events;
 use crate::knobs;
 use crate::limits::REQUEST_DEDUP;
+use crate::released;
 use crate::rows::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
@@ -35,37 +36,17 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::inbox::{InboxResponse, InboxWrite};
 use isx_protocol::key::{Position, RowKind, row_key};
-use isx_protocol::legacy;
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::Response;
 use isx_protocol::request::{Change, Condition, Entity, Write, Written};
 use isx_protocol::schema::ChangeKind;
 use isx_protocol::units::{ENTITY_TTL, instant_text};
 
 /// Does the write. A refusal is an outcome like another; only an unreadable row is an `Err`.
+///
+/// `is_answered` says which requests will not be repeated: the entity may forget them. A pinned request gets its own row at once, so
+/// it is remembered for the full time whatever `is_answered` says later.
 pub fn apply(
-    write: &Write,
-    context: Context,
-    rules: &dyn Rules,
-    state: &mut dyn State,
-    delta: &mut Delta,
-) -> Result<Result<Written, WireError>, StateError> {
-    apply_among(write, context, rules, &|_| false, state, delta)
-}
-
-/// The same. `is_answered` says which requests will not be repeated: the entity may forget them.
-pub fn apply_among(
-    write: &Write,
-    context: Context,
-    rules: &dyn Rules,
-    is_answered: &dyn Fn(RequestId) -> bool,
-    state: &mut dyn State,
-    delta: &mut Delta,
-) -> Result<Result<Written, WireError>, StateError> {
-    apply_pinning(write, false, context, rules, is_answered, state, delta)
-}
-
-/// The same. A pinned request gets its own row at once, so it is remembered for the full time whatever `is_answered` says later.
-pub fn apply_pinning(
     write: &Write,
     is_pinned: bool,
     context: Context,
@@ -76,7 +57,14 @@ pub fn apply_pinning(
 ) -> Result<Result<Written, WireError>, StateError> {
     let mut subject = Subject::load(context.order.position(&write.service, &write.key), rules, state)?;
     let digest = digest(write);
-    if let Some(known) = remembered(&subject.head, &subject.position, write.id, context, state)? {
+    if let Some(known) = remembered(
+        &subject.head,
+        &subject.position,
+        write.id,
+        context,
+        subject.level,
+        state,
+    )? {
         return answer_again(write, &known, digest, context, state);
     }
     if subject.head.changed_at > context.change_at {
@@ -119,8 +107,8 @@ pub fn apply_pinning(
         state,
     );
     // Later levels leave this to `reclaim`: each write would scan over the rows that earlier writes have removed.
-    if rules.level() < isx_protocol::level::RECLAIMING {
-        expire_requests(subject.head_mut(), &position, context.shard_time_ms, state)?;
+    if !rules.level().reclaims() {
+        released::entity::expire_requests(subject.head_mut(), &position, context.shard_time_ms, state)?;
     }
     subject.store(state, delta);
     Ok(outcome.map(|sent| Written {
@@ -165,20 +153,27 @@ fn perform(
     Ok(subject.commit(decided, How::of(&write.change), Some(write.id), context, state, delta)?)
 }
 
-/// What became of this write, if it is still remembered: what `apply` would answer, without applying anything.
-pub fn recall(
+/// The response to a write that is still remembered, or else `refusal`. It applies nothing.
+pub(crate) fn known_or(
+    refusal: WireError,
     write: &Write,
     context: Context,
+    level: ApplyLevel,
     state: &dyn State,
-) -> Result<Option<Result<Written, WireError>>, StateError> {
+) -> Result<Response, StateError> {
     let position = context.order.position(&write.service, &write.key);
     let row = row_key(&position, RowKind::Head, &[]);
-    let Some(value) = state.get(&row)? else { return Ok(None) };
-    let head = decode_head(&row, &value)?;
-    match remembered(&head, &position, write.id, context, state)? {
-        Some(known) => answer_again(write, &known, digest(write), context, state).map(Some),
-        None => Ok(None),
+    if let Some(value) = state.get(&row)?
+        && let Some(known) = remembered(&decode_head(&row, &value)?, &position, write.id, context, level, state)?
+    {
+        return respond(
+            write,
+            answer_again(write, &known, digest(write), context, state)?,
+            context,
+            state,
+        );
     }
+    Ok(Response::Error(refusal))
 }
 
 /// The response to a write, with the document that it made if it asks for that.
@@ -201,7 +196,7 @@ pub fn respond(
         Default::default(),
         state,
     )?;
-    let document = match remembered(&head, &position, write.id, context, state)? {
+    let document = match remembered(&head, &position, write.id, context, ApplyLevel::CURRENT, state)? {
         _ if head.version == written.version => head.exists.then_some(head.document),
         Some(known) => state.get(&returned_row(&position, &known))?,
         None => None,
@@ -268,7 +263,7 @@ pub fn show_request(
     let row = row_key(&position, RowKind::Head, &[]);
     let Some(value) = state.get(&row)? else { return Ok(None) };
     let head = decode_head(&row, &value)?;
-    match remembered(&head, &position, id, context, state)? {
+    match remembered(&head, &position, id, context, ApplyLevel::CURRENT, state)? {
         Some(known) => outcome_of(&position, &known, context.shard, state).map(Some),
         None => Ok(None),
     }
@@ -288,7 +283,7 @@ fn decide(
     match &write.change {
         Change::Post(_) if before.exists => {
             let text = format!("{} exists in version {}", name(), before.version);
-            return refuse(Code::Exists, text);
+            return draft.refuse(Code::Exists, text);
         }
         Change::Put(document) | Change::Post(document) => {
             draft.document = Some(Some(document.clone()));
@@ -302,16 +297,16 @@ fn decide(
             let now_ms = draft.context.wall_ms;
             if let Err(why) = ENTITY_TTL.check_until(*ends_ms, now_ms) {
                 let text = format!("{} would end at {}: {why}", name(), instant_text(*ends_ms));
-                return refuse(Code::BadRequest, text);
+                return draft.refuse(Code::BadRequest, text);
             }
             draft.document = Some(Some(document.clone()));
             draft.lasts = Lasts::For(ends_ms - now_ms);
         }
         Change::Patch(_) | Change::Delete | Change::Send { .. } | Change::Tentative(_) if !before.exists => {
-            return refuse(Code::NotFound, format!("there is no {}", name()));
+            return draft.refuse(Code::NotFound, format!("there is no {}", name()));
         }
         Change::Patch(patch) => {
-            let document = patched(draft.position, &before.document, patch)?;
+            let document = patched(draft, &before.document, patch)?;
             draft.document = Some(Some(document));
         }
         Change::Delete => draft.document = Some(None),
@@ -330,7 +325,7 @@ fn decide(
             because,
         } => {
             let by = format!("{by}: {because}");
-            return outbox::operate(draft, with, *action, by, rules.level(), state);
+            return outbox::operate(draft, with, *action, by, state);
         }
         Change::Reindex { field, indexed, stale } => {
             crate::entity::schemas::derived::resend(rules, field, *indexed, stale, before.updated_ms, draft)?;
@@ -367,16 +362,16 @@ pub(crate) fn check_condition(condition: Condition, draft: &Draft<'_>) -> Result
     match condition {
         Condition::IfAbsent if exists => {
             let text = format!("{} exists in version {}", name(), draft.version);
-            return refuse(Code::Exists, text);
+            return draft.refuse(Code::Exists, text);
         }
         Condition::IfVersion(wanted) if !exists => {
             let text = format!("{} does not exist, version {wanted} was asked for", name());
-            return refuse(Code::VersionConflict, text);
+            return draft.refuse(Code::VersionConflict, text);
         }
         Condition::IfVersion(wanted) if draft.version != wanted => {
             let found = draft.version;
             let text = format!("{} is at version {found}, not {wanted}", name());
-            return refuse(Code::VersionConflict, text);
+            return draft.refuse(Code::VersionConflict, text);
         }
         _ => {}
     }
@@ -465,12 +460,13 @@ fn remembered(
     position: &Position,
     id: RequestId,
     context: Context,
+    level: ApplyLevel,
     state: &dyn State,
 ) -> Result<Option<Remembered>, StateError> {
     let now = context.shard_time_ms;
     // Whatever its age: as long as it is there, a late repeat need not take the effect of the first attempt for another's.
     if let Some(known) = head.requests.iter().find(|known| known.id == id) {
-        let has_expired = legacy::is_active() && !bucket_counts(known.shard_time_ms / BUCKET_MS, now);
+        let has_expired = !level.remembers_expired_requests() && !bucket_counts(known.shard_time_ms / BUCKET_MS, now);
         return Ok((!has_expired).then_some(*known));
     }
     for bucket in buckets(head, now) {
@@ -536,36 +532,7 @@ fn remember(
     head.requests.push(known);
 }
 
-/// Expired buckets go piecemeal with later writes, a bounded number of rows each.
-fn expire_requests(head: &mut Head, position: &Position, now: u64, state: &mut dyn State) -> Result<(), StateError> {
-    if let Some((first, last)) = head.overflow.filter(|&(first, _)| !bucket_counts(first, now)) {
-        let mut expired = Vec::new();
-        state.scan(
-            &request_bucket(position, first),
-            &request_bucket(position, first + 1),
-            &mut |row, _| {
-                expired.push(row.clone());
-                if expired.len() < EXPIRE_ROWS_MAX {
-                    std::ops::ControlFlow::Continue(())
-                } else {
-                    std::ops::ControlFlow::Break(())
-                }
-            },
-        )?;
-        if expired.len() < EXPIRE_ROWS_MAX {
-            head.overflow = (first < last).then_some((first + 1, last));
-        }
-        for row in expired {
-            state.put(row, None);
-        }
-    }
-    Ok(())
-}
-
-/// Expired request rows removed along with one write. Unit: rows.
-const EXPIRE_ROWS_MAX: usize = 64;
-
-fn request_bucket(position: &Position, bucket: u64) -> Bytes {
+pub(crate) fn request_bucket(position: &Position, bucket: u64) -> Bytes {
     row_key(position, RowKind::Request, &bucket.to_be_bytes())
 }
 
@@ -643,15 +610,13 @@ fn digest(write: &Write) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&[kind]), &condition), document)
 }
 
-#[doc(hidden)]
-pub use super::draft::patched;
-
 #[cfg(test)]
 mod tests {
     use super::super::effects::NoRules;
     use super::*;
     use crate::limits::HEAD_REQUESTS_MAX;
     use crate::testing::Rows;
+    use isx_protocol::activity::Body;
 
     fn write(id: u128, condition: Condition, change: Change) -> Write {
         Write {
@@ -683,7 +648,8 @@ mod tests {
 
     fn run(rows: &mut Rows, write: &Write, shard_time_ms: u64) -> Result<u64, Code> {
         let mut delta = Delta::default();
-        let outcome = apply(write, at(shard_time_ms), &NoRules, rows, &mut delta).expect("rows can be read");
+        let outcome =
+            apply(write, false, at(shard_time_ms), &NoRules, &|_| false, rows, &mut delta).expect("rows can be read");
         outcome.map(|written| written.version).map_err(|error| error.code)
     }
 
@@ -779,12 +745,37 @@ mod tests {
         assert!(alone < 70, "a row that was written once has {alone} bytes");
     }
 
+    struct LevelZero;
+
+    impl Rules for LevelZero {
+        fn follow(&self, _: &mut Draft<'_>) -> Result<(), Stop> {
+            Ok(())
+        }
+
+        fn receive(&self, from: &Position, body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
+            NoRules.receive(from, body, draft)
+        }
+
+        fn level(&self) -> ApplyLevel {
+            ApplyLevel::BE0E491
+        }
+    }
+
     #[test]
-    fn the_legacy_rules_forget_an_expired_request_in_the_head() {
+    fn level_0_forgets_an_expired_request_in_the_head() {
         let (mut rows, late) = (Rows::default(), 2 * REQUEST_DEDUP.as_millis());
         assert_eq!(run(&mut rows, &put(1, "{}"), 0), Ok(1));
         assert_eq!(run(&mut rows, &put(1, "{}"), late), Ok(1));
-        assert_eq!(legacy::scope(true, || run(&mut rows, &put(1, "{}"), late)), Ok(2));
+        let again = apply(
+            &put(1, "{}"),
+            false,
+            at(late),
+            &LevelZero,
+            &|_| false,
+            &mut rows,
+            &mut Delta::default(),
+        );
+        assert_eq!(again.unwrap().unwrap().version, 2);
     }
 
     #[test]

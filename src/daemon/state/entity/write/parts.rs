@@ -10,7 +10,6 @@ use crate::entity::pools::{outcomes, settlement, tentative};
 use crate::entity::timers::schedule;
 use isx_protocol::commit::{Commit, Editor, Part};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::level;
 use isx_protocol::schema::{ChangeKind, Document};
 use isx_protocol::units::ENTITY_TTL;
 
@@ -55,7 +54,7 @@ fn check_conditions(commit: &Commit, document: &[u8], rules: &dyn Rules, draft: 
         let place = || format!("{}: {} `{predicate:.200}`", draft.position, commit.place(at));
         let tested = editor
             .test(predicate)
-            .and_then(|found| match rules.level() >= level::ONE_GRAMMAR {
+            .and_then(|found| match rules.level().checks_condition_paths() {
                 true => editor.check_path(&predicate.path).map(|()| found),
                 false => Ok(found),
             });
@@ -76,7 +75,7 @@ fn change_document(commit: &Commit, mut document: Bytes, rules: &dyn Rules, draf
             Part::Put(new) => {
                 (document, draft.kind, draft.lasts) = (new.clone(), Some(ChangeKind::Put), Lasts::ForEver)
             }
-            Part::Patch(patch) => document = patched(draft.position, &document, patch)?,
+            Part::Patch(patch) => document = patched(draft, &document, patch)?,
             Part::Delete => draft.kind = Some(ChangeKind::Delete),
             Part::Edit(_) => has_edits = true,
             _ => continue,

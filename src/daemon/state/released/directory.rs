@@ -1,14 +1,14 @@
-//! The directory's commands that release be0e491 applied differently. Frozen: see [`isx_protocol::legacy`].
+//! The directory's commands that release be0e491 applied differently.
 use std::collections::BTreeSet;
 
-use super::Directory;
+use crate::directory::Directory;
 use crate::rows::State;
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::{Membership, NodeInfo, ReplicaRole, ShardDescriptor};
 
 impl Directory {
     /// A host joined by registering without an id.
-    pub(super) fn legacy_join(&mut self, host: &NodeInfo, state: &mut dyn State) {
+    pub(crate) fn legacy_join(&mut self, host: &NodeInfo, state: &mut dyn State) {
         let conflicts = |known: &NodeInfo| {
             let is_same_host = known.address == host.address && known.store_id == 0;
             known.name == host.name && (known.membership != Membership::Gone || is_same_host)
@@ -26,7 +26,7 @@ impl Directory {
 }
 
 /// The line that a shard's change adds to the configuration's history.
-pub(super) fn describe_change(before: Option<&ShardDescriptor>, now: &ShardDescriptor) -> Option<String> {
+pub(crate) fn describe_change(before: Option<&ShardDescriptor>, now: &ShardDescriptor) -> Option<String> {
     let id = now.id;
     let Some(before) = before else {
         return Some(format!("{id} is new: {}", now.range));
