@@ -9,6 +9,8 @@ mod messages;
 mod restore;
 mod routing;
 mod shape;
+#[cfg(test)]
+mod stale;
 mod transaction;
 mod verify;
 mod write;
