@@ -137,6 +137,10 @@ rules! {
         /// An entity with too many outcomes of reservations drops a settled one first.
         drops_settled_outcomes_first,
     }
+    4 => {
+        /// The directory applies each request of an operator once.
+        remembers_operator_requests,
+    }
 }
 
 /// The merge patch of level 0, which removes white space and respells all numbers and strings.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raft_proto::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 use serde::{Deserialize, Serialize};
 
-use super::directory::DirectoryCommand;
+use super::directory::{DirectoryCommand, RequestDigest};
 use crate::entity::messages::message::Acknowledgement;
 use crate::entity::timers::timer::Timer;
 use isx_protocol::codec::{self, CodecError};
@@ -160,6 +160,8 @@ pub enum Command {
     ApplyCut(Box<crate::backup::load::CutRows>),
     /// Sets, trims or erases retained history.
     History(crate::history::HistoryCommand),
+    /// Changes the directory for an operator's request, unless a copy of that request has done so. It needs feature level 4.
+    Requested(RequestDigest, DirectoryCommand),
 }
 
 /// A write, with what the leader knew of its request.
@@ -242,7 +244,8 @@ impl Command {
             | Command::Schema(_)
             | Command::Open(..)
             | Command::Close { .. }
-            | Command::Directory(_) => false,
+            | Command::Directory(_)
+            | Command::Requested(..) => false,
         }
     }
 
@@ -301,6 +304,7 @@ impl Command {
             | Command::Legacy
             | Command::Verify { .. }
             | Command::Directory(_)
+            | Command::Requested(..)
             | Command::Deliver(_)
             | Command::Acknowledge(_)
             | Command::Load { .. }
@@ -347,7 +351,7 @@ impl Command {
             Command::Verify { from, .. } => from.len() + 40,
             Command::Merge { .. } | Command::Unseal { .. } => 2_000,
             Command::Schema(schema) => schema.size(),
-            Command::Directory(command) => command.size(),
+            Command::Directory(command) | Command::Requested(_, command) => command.size(),
             Command::Deliver(parcels) => parcels.iter().map(Parcel::size).sum(),
             Command::Due(timers) => timers
                 .iter()

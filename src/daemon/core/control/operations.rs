@@ -13,7 +13,7 @@ use isx_protocol::message::Principal;
 use isx_protocol::operator::{Order, Told};
 use isx_protocol::request::{Request, Response};
 use isx_state::command::Command;
-use isx_state::directory::{Directory, NOT_FOUNDED};
+use isx_state::directory::{Directory, NOT_FOUNDED, RequestDigest};
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::State;
 
@@ -197,6 +197,7 @@ impl Control {
         state: &dyn State,
         effects: &mut Effects,
     ) {
+        let digest = RequestDigest::of(&request);
         match self.judge_operator(group, waiting, by, request) {
             Ok(None) => {}
             Ok(Some(Verdict::Try(command))) => match Directory::try_out(&command, group.clock.wall_ms, state) {
@@ -207,9 +208,16 @@ impl Control {
                 if let Some(directory) = group.shards.replicas.get(&DIRECTORY_SHARD) {
                     group.requests.ordered(directory);
                 }
-                group
-                    .shards
-                    .propose(DIRECTORY_SHARD, Command::Directory(command), waiting);
+                let directory = group.cluster.directory.as_ref();
+                let command = match digest {
+                    Some(digest)
+                        if directory.is_some_and(|known| known.apply_level().remembers_operator_requests()) =>
+                    {
+                        Command::Requested(digest, command)
+                    }
+                    _ => Command::Directory(command),
+                };
+                group.shards.propose(DIRECTORY_SHARD, command, waiting);
             }
             Ok(Some(Verdict::Answer(mut response))) => {
                 // The conductor does not see the usage.

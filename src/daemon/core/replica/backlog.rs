@@ -74,7 +74,10 @@ impl Replica {
     pub(super) fn refusal_while_paused(&self, command: &Command) -> Option<WireError> {
         if !self.backlogs.is_paused
             || command.is_about_shape()
-            || matches!(command, Command::Verify { .. } | Command::Directory(_))
+            || matches!(
+                command,
+                Command::Verify { .. } | Command::Directory(_) | Command::Requested(..)
+            )
         {
             return None;
         }

@@ -1,5 +1,6 @@
 //! Finalizing, and how older data reaches the served level.
 use super::*;
+use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::level::{NEWEST, SERVED};
 use isx_protocol::operator::Order;
 use isx_state::directory::{Directory, DirectoryCommand};
@@ -285,4 +286,31 @@ fn a_recount_follows_writes_on_both_sides_of_its_scan() {
     cluster.run(500);
     assert_eq!(cluster.totals("100"), (389, 389 * 5 + 5, false));
     assert_eq!(cluster.totals("499"), (10, 50, false));
+}
+
+#[test]
+fn a_late_copy_of_an_order_changes_nothing_under_any_leader() {
+    let mut cluster = Cluster::mixed();
+    cluster.upgrade();
+    let order = |id, order| Request::Order {
+        order,
+        id: RequestId(id),
+        dry_run: false,
+    };
+    let (name, role) = ("app".to_owned(), Role::Writer);
+    let create = order(2, Order::CreateUser { name, role });
+    let remove = |id| order(id, Order::RemoveUser { name: "app".into() });
+    let first = cluster.ask(1, create.clone());
+    assert!(!matches!(first, Response::Error(_)), "{first:?}");
+    let removed = cluster.ask(1, remove(3));
+    assert!(matches!(removed, Response::Told(_)), "{removed:?}");
+
+    let (shard, old) = (DIRECTORY_SHARD, cluster.leader_node(DIRECTORY_SHARD));
+    let (to, dry_run) = (NodeId(old.0 % 3 + 1), false);
+    cluster.ask(1, Request::TransferLeader { shard, to, dry_run });
+    cluster.run(200);
+    assert_eq!(cluster.leader_node(shard), to);
+    cluster.ask(1, create);
+    cluster.run(40);
+    assert_eq!(cluster.ask(1, remove(4)), removed, "the user was created again");
 }

@@ -52,7 +52,9 @@ fn broken(text: String) -> Result<(), Violation> {
 fn needs_newest(command: &Command) -> bool {
     matches!(
         command,
-        Command::Level(NEWEST) | Command::Directory(DirectoryCommand::Level { level: NEWEST, .. })
+        Command::Level(NEWEST)
+            | Command::Requested(..)
+            | Command::Directory(DirectoryCommand::Level { level: NEWEST, .. })
     )
 }
 

@@ -23,7 +23,7 @@ pub use self::routing::{Answer, Routing};
 pub use self::transaction::{Failure, Transaction, is_guarded};
 pub use self::write::{known_or, outcome_unknown};
 use crate::command::Command;
-use crate::directory::{Directory, DirectoryCommand};
+use crate::directory::{Directory, DirectoryCommand, RequestDigest};
 use crate::entity::write::context::Delta;
 use crate::knobs;
 use crate::marks::{Mark, reached};
@@ -152,7 +152,8 @@ impl<'e> Applier<'_, 'e, '_> {
                 self.report(Consequence::Reclaimed { entities });
                 Response::Asked
             }
-            Command::Directory(command) => self.change_directory(command)?,
+            Command::Directory(command) => self.change_directory(None, command)?,
+            Command::Requested(digest, command) => self.change_directory(Some(*digest), command)?,
             Command::Verify { by, from, rows } => self.verify(*by, from, *rows),
             Command::Load { first, rows } => self.load(*first, rows)?,
             Command::Open(clock, floors) => self.open(clock, *floors),
@@ -178,14 +179,22 @@ impl<'e> Applier<'_, 'e, '_> {
         }))
     }
 
-    fn change_directory(&mut self, command: &DirectoryCommand) -> Result<Response, StateError> {
+    fn change_directory(
+        &mut self,
+        digest: Option<RequestDigest>,
+        command: &DirectoryCommand,
+    ) -> Result<Response, StateError> {
         let Some(directory) = self.host.directory.as_mut() else {
             return Err(StateError::Malformed(
                 "a directory command outside the directory".to_owned(),
             ));
         };
         let level = self.entry.level(directory.apply_level());
-        let response = directory.apply_at(command, self.entry.payload.wall_ms, level, self.rows);
+        let wall_ms = self.entry.payload.wall_ms;
+        let response = match digest {
+            Some(digest) => directory.apply_once(digest, command, wall_ms, self.rows)?,
+            None => directory.apply_at(command, wall_ms, level, self.rows),
+        };
         debug_assert_eq!(directory.check(self.rows), Ok(()), "behind {command:?}");
         if let Response::Registered(node) = &response {
             self.report(Consequence::Registered(node.id));

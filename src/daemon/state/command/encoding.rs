@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Command, WriteCommand};
 use crate::backup::load::CutRows;
-use crate::directory::DirectoryCommand;
+use crate::directory::{DirectoryCommand, RequestDigest};
 use crate::entity::messages::message::Acknowledgement;
 use crate::entity::timers::{schedule::Tick, timer::Timer};
 use crate::history::HistoryCommand;
@@ -93,7 +93,8 @@ logged! {
     Journal(command: JournalCommand);
     ApplyCut(cut: Box<CutRows>);
     [UserWrite(UserWrite<'a>)];
-    History(command: HistoryCommand)
+    History(command: HistoryCommand);
+    Requested(digest: RequestDigest, command: DirectoryCommand)
 }
 
 #[derive(Serialize, Deserialize)]

@@ -16,7 +16,7 @@ impl Directory {
     }
 
     /// The rules of that level.
-    pub(crate) fn apply_level(&self) -> ApplyLevel {
+    pub fn apply_level(&self) -> ApplyLevel {
         ApplyLevel::of(self.level())
     }
 

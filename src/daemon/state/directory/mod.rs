@@ -28,6 +28,7 @@ mod quotas;
 mod rebuilds;
 mod recovery;
 mod replacements;
+mod requests;
 mod retention;
 mod rows;
 mod shards;
@@ -48,6 +49,7 @@ use self::history::History;
 use self::journal::Journal;
 use self::ledger::{Ledger, LedgerCommand};
 use self::past::Past;
+pub use self::requests::RequestDigest;
 use self::rows::put;
 use crate::rows::{State, StateError};
 use crate::sketch::Sketch;
@@ -110,6 +112,7 @@ pub struct Directory {
     pub retention: isx_protocol::reclaim::Retention,
     pub quotas: isx_protocol::quota::Quotas,
     replacements: replacements::Replacements,
+    requests: requests::Requests,
     /// The derived data that is being rebuilt, by name.
     pub rebuilds: BTreeMap<String, rebuilds::Rebuild>,
     changes: changes::Changes,
@@ -151,6 +154,7 @@ impl Directory {
         let (mut backups, mut backup_health, mut access, mut retention, mut replacements) = Default::default();
         let (mut rebuilds, mut quotas, mut follower) = (BTreeMap::new(), Default::default(), Default::default());
         let (mut recovery, mut restored_tokens, mut rechecks) = Default::default();
+        let mut requests = requests::Requests::default();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -186,6 +190,7 @@ impl Directory {
                 Some(&quotas::TABLE) => codec::decode(value).map(|stored| quotas = stored),
                 Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
                 Some(&replacements::TABLE) => codec::decode(value).map(|stored| replacements = stored),
+                Some(&requests::TABLE) => requests.load(value),
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
                 Some(b'a') => audit.load(value),
@@ -244,6 +249,7 @@ impl Directory {
             retention,
             quotas,
             replacements,
+            requests,
             backups,
             backup_health,
             follower,

@@ -10,6 +10,7 @@ mod nodes;
 mod operations;
 mod orders;
 mod replica;
+mod requests;
 mod restores;
 mod retention;
 mod services;

@@ -18,7 +18,7 @@ use isx_protocol::quota::{HistoryLimit, QuotaChange};
 use isx_protocol::shard_map::ShardSizes;
 use isx_protocol::token::{Allowed, NewToken, TokenHash};
 
-/// The reason for most exceptions. Such a command has no request id and no expected version, so the log's order decides.
+/// The reason for most exceptions. Such a command has no expected version. From level 4 on, `requests` guards it.
 pub(super) const ASSIGNMENT: &str = "an operator's assignment has no condition";
 
 pub(super) fn order(order: Order) -> Command {

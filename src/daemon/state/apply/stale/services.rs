@@ -26,7 +26,7 @@ pub(super) fn new_service() -> NewService {
     }
 }
 
-fn create() -> Command {
+pub(super) fn create() -> Command {
     Command::Directory(DirectoryCommand::CreateService(new_service()))
 }
 

@@ -1,6 +1,6 @@
 //! One row for each variant of a log command. A new variant does not compile until it names a function that has a case of it.
 use super::case::Case;
-use super::{backups, cluster, handlers, messages, nodes, operations, orders, restores};
+use super::{backups, cluster, handlers, messages, nodes, operations, orders, requests, restores};
 use super::{retention, services, shape, timers, writes};
 use crate::command::Command;
 use crate::directory::DirectoryCommand;
@@ -81,6 +81,7 @@ table! {
         Journal => retention::journal,
         Load | Open | ApplyCut => restores::shards,
         Directory => cluster::map,
+        Requested => requests::operators,
     }
     Change {
         Put | Post | Patch | Delete | PutFor | PutUntil | Commit | Send | Reindex => writes::documents,
