@@ -103,14 +103,6 @@ impl Cluster {
     }
 
     pub fn run(&mut self, n: usize) {
-        self.run_program(n, "isxd");
-    }
-
-    pub fn run_release(&mut self, n: usize, release: &Release) {
-        self.run_program(n, &release.path("isxd").to_string_lossy());
-    }
-
-    fn run_program(&mut self, n: usize, isxd: &str) {
         let home = self.home.path(format!("c/n{}", n + 1));
         let log = std::fs::OpenOptions::new()
             .create(true)
@@ -118,7 +110,7 @@ impl Cluster {
             .open(home.join("log"));
         let child = self
             .home
-            .command("", isxd)
+            .command("", "isxd")
             .arg("run")
             .arg("--config")
             .arg(home.join("isxd.toml"))

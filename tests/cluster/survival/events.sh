@@ -23,7 +23,7 @@ event_new_leader() {
     done
 }
 event_restart() { with_worker restart; }
-event_upgrade() { with_worker restart; fails 14 "level 3" isxctl service set item --keep-history 1d; isxctl upgrade finalize --confirm dev; create_new_states; }
+event_upgrade() { with_worker restart; isxctl upgrade finalize --confirm dev; }
 
 event_add() {
     sed -i 's/^note = .*/note = { type = "string", index = true }\ncolour = { type = "string", default = "blue" }/' item.toml

@@ -98,8 +98,7 @@ fn every_row_kind_has_a_cell_for_every_event() {
         assert!(
             column
                 .values()
-                .all(|cell| ["kept", "lost", "may_be_lost", "blocks"].contains(&&**cell)
-                    || event == "upgrade" && cell == "new"),
+                .all(|cell| ["kept", "lost", "may_be_lost", "blocks"].contains(&&**cell)),
             "{event}"
         );
     }
@@ -155,15 +154,15 @@ fn check(group: usize, founder: Option<Release>) {
     let create = script(&format!("new_cluster a {nodes}; settle; {base}; create_states"));
     home.sh(r#"cp "$REPO"/tests/cluster/survival/*.toml ."#);
     match founder {
-        None => home.sh(&format!("{create}; create_new_states")),
-        Some(release) => home.sh(&release.script(&format!("sed -i /drop_refused/d item.toml; {create}"))),
+        None => home.sh(&create),
+        Some(release) => home.sh(&release.script(&create)),
     };
     let exists = |found: &str| !found.is_empty();
-    // No release has a state that is new. It is made after the upgrade.
-    let before = Vec::from_iter(table[events[0]].iter().map(|(state, cell)| match &**cell {
-        "new" => String::new(),
-        _ => await_probe(&home, ("creation", state), exists),
-    }));
+    let before = Vec::from_iter(
+        table[events[0]]
+            .keys()
+            .map(|state| await_probe(&home, ("creation", state), exists)),
+    );
     for &event in events {
         release_blockers(&home, event, &table[event]);
         home.sh(&script(&format!("event_{event}")));
@@ -179,7 +178,6 @@ fn check(group: usize, founder: Option<Release>) {
                     found.trim() == r#""version": 1000000000"#
                 }
                 "kept" => found == before,
-                "new" => exists(found),
                 "may_be_lost" => found == before || found.is_empty(),
                 _ => found.is_empty(),
             });

@@ -52,9 +52,7 @@ create_states() {
     item put stream --data {}
     await 'stream | sed -n "s/^id: *//p" | tail -1 | grep . > position'
     item patch stream --set note=later
-}
 
-create_new_states() {
     isxctl service set item --keep-history 30d; item patch past --set note=later
     printf '%s\n' 'service = "trip"' '[workflow]' > trip.toml
     isxctl schema apply --create -f trip.toml

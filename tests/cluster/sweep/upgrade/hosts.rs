@@ -3,6 +3,7 @@ use std::os::unix::fs::symlink;
 
 use serde_json::Value;
 
+use super::PREVIOUS;
 use crate::support::{Cluster, Release};
 
 /// Takes the restart command as its next word. The timeout allows for a busy machine.
@@ -10,23 +11,31 @@ pub const RUN: &str = "isxctl upgrade run --yes --timeout 20s --restart-with";
 
 pub struct Hosts {
     pub cluster: Cluster,
-    pub old: Release,
+    /// Loads the functions of each script.
+    preamble: String,
 }
 
 impl Hosts {
-    pub fn start(release: &str, count: usize) -> Self {
+    /// The files of nodes, none of which runs. Scripts have the functions of `hosts.sh`, and of the files beside it that `steps` names.
+    pub fn prepare(release: &str, count: usize, steps: &[&str]) -> Self {
         let old = Release::named(release);
-        let hosts = Self {
-            cluster: Cluster::prepare_release(&old, count),
-            old,
-        };
-        let home = &hosts.cluster.home;
-        std::fs::write(home.path("restart.sh"), include_str!("restart.sh")).expect("written");
-        symlink(hosts.old.path("isxd"), home.path("isxd-old")).expect("a link");
-        symlink(env!("CARGO_BIN_EXE_isxd"), home.path("isxd-new")).expect("a link");
-        hosts.sh(&format!(
-            "for n in $(seq {count}); do NODE_NAME=n$n sh restart.sh old; done"
+        let cluster = Cluster::prepare_release(&old, count);
+        let (home, folder) = (&cluster.home, r#""$REPO"/tests/cluster/sweep/upgrade"#);
+        symlink(old.path(""), home.path("old")).expect("a link");
+        home.sh(&format!(
+            r#"cp {folder}/restart.sh .; ln -s old/isxd isxd-old; ln -s "$(command -v isxd)" isxd-new"#
         ));
+        let spare = home.address();
+        let steps = String::from_iter(steps.iter().map(|name| format!("; . {folder}/{name}.sh")));
+        let preamble = format!("SPARE={spare}; . {folder}/hosts.sh{steps}");
+        Self { cluster, preamble }
+    }
+
+    /// Nodes of the previous release that serve, each with a gateway.
+    pub fn start(count: usize, steps: &[&str]) -> Self {
+        let hosts = Self::prepare(PREVIOUS, count, steps);
+        hosts.cluster.open_gateways();
+        hosts.sh(&format!("restart old $(seq -f n%g {count})"));
         // All nodes share one disk with whatever else runs on the machine.
         hosts.sh("await serving; settle; isxctl health --mute DISK_SLOW --for 1h");
         hosts
@@ -34,7 +43,7 @@ impl Hosts {
 
     #[track_caller]
     pub fn sh(&self, script: &str) -> String {
-        self.cluster.home.sh(script)
+        self.cluster.home.sh(&format!("{}\n{script}", self.preamble))
     }
 
     #[track_caller]

@@ -1,21 +1,22 @@
-//! `upgrade run` on nodes of bbddf4b, with failures, interruptions and small clusters.
+//! `upgrade run` on nodes of the previous release, with failures, interruptions and small clusters.
 use isx::protocol::level::NEWEST;
 
+use super::PREVIOUS_VERSION;
 use super::hosts::{Hosts, RUN};
 
 #[test]
 #[ignore = "sweep"]
 fn a_run_stops_at_a_failure_and_resumes() {
-    let hosts = Hosts::start("bbddf4b", 3);
+    let hosts = Hosts::start(3, &[]);
     let upgrade = format!("{RUN} 'sh restart.sh new'");
-    hosts.sh("NODE_NAME=n3 sh restart.sh stop; await idle");
+    hosts.sh("restart stop n3; await idle");
     hosts.fails(&upgrade, 5, "n3 does not answer");
-    hosts.sh("NODE_NAME=n3 sh restart.sh old; await serving");
+    hosts.sh("restart old n3; await serving");
 
     hosts.fails(
         &format!("{RUN} 'sh restart.sh old' --node n1"),
         14,
-        "n1 restarted on version 0.1.0",
+        &format!("n1 restarted on version {PREVIOUS_VERSION}"),
     );
     hosts.fails(&format!("{RUN} 'sh restart.sh stop; exit 3'"), 1, "for n1 failed");
     hosts.expect("not-started", &["old drained down", "old", "old"]);
@@ -33,16 +34,16 @@ fn a_run_stops_at_a_failure_and_resumes() {
     hosts.sh(&format!("isxctl node undrain n2; {upgrade}"));
     hosts.expect("not-finalized", &["new"; 3]);
 
-    hosts.sh("NODE_NAME=n3 sh restart.sh stop; await idle");
+    hosts.sh("restart stop n3; await idle");
     hosts.fails("isxctl upgrade finalize --confirm test", 5, "n3 does not answer");
-    hosts.sh("NODE_NAME=n3 sh restart.sh old");
+    hosts.sh("restart old n3");
     hosts.expect("mixed", &["new", "new", "old"]);
 }
 
 #[test]
 #[ignore = "sweep"]
 fn a_run_resumes_after_a_signal_at_each_step() {
-    let hosts = Hosts::start("bbddf4b", 4);
+    let hosts = Hosts::start(4, &[]);
     // The directory starts on all four founders, and drops one replica by itself.
     hosts.sh("await 'idle && isxctl shard list -o plain --filter SHARD=s-0 --columns REPLICAS | grep -qx n.,n.,n.'");
     let placement = "isxctl shard list -o plain --columns SHARD,REPLICAS,EPOCH";
@@ -82,7 +83,7 @@ fn a_run_resumes_after_a_signal_at_each_step() {
 #[ignore = "sweep"]
 fn one_or_two_nodes_are_upgraded_with_downtime() {
     for count in [1, 2] {
-        let hosts = Hosts::start("bbddf4b", count);
+        let hosts = Hosts::start(count, &[]);
         hosts.sh("isxctl campaign put c-1 --data '{}'");
         hosts.fails(&format!("{RUN} 'sh restart.sh new'"), 5, "--allow-downtime");
         hosts.sh(&format!("{RUN} 'sh restart.sh new' --allow-downtime"));
