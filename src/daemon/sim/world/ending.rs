@@ -183,7 +183,7 @@ impl World {
             self.run_until(Property::Drain, HEALED, |world| settled(world).err())?;
             self.stage.schemas = settled(self).unwrap_or_default();
         }
-        self.await_upgrade_rebuilds()?;
+        self.await_rebuilds()?;
         self.mend_parked(prober)?;
         if !self.workers.is_empty() {
             self.judge_handler_stats()?;
@@ -213,9 +213,9 @@ impl World {
         Ok(())
     }
 
-    /// Rebuilds of derived data can outlast an upgrade. They send messages, so they must end before those are drained.
-    fn await_upgrade_rebuilds(&mut self) -> Result<(), Violation> {
-        if self.upgrade.is_none() {
+    /// Faults can delay a rebuild of derived data until the end. It sends messages, so it must end before those are drained.
+    fn await_rebuilds(&mut self) -> Result<(), Violation> {
+        if !self.plan.conducts || self.is_manual {
             return Ok(());
         }
         self.run_until(Property::Drain, HEALED, |world| {
