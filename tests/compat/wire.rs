@@ -133,12 +133,22 @@ fn a_program_talks_to_the_releases_next_to_its_own() {
     assert_eq!(negotiate((1, oldest), level::SERVED, "isxctl"), Ok(oldest));
     assert_eq!(negotiate((oldest, newest), level::NEWEST, "isxctl"), Ok(newest));
     assert_eq!(negotiate((newest, newest + 1), level::NEWEST + 1, "isxctl"), Ok(newest));
-    for (protocols, level, step) in [
-        ((1, 1), 1, "install a newer isxctl"),
-        ((1, oldest), level::SERVED - 1, "stop all its nodes"),
-        ((newest + 1, newest + 2), level::NEWEST + 2, "one release at a time"),
+    for (protocols, level, software, step) in [
+        ((1, 1), 1, "isx-client 0.1.0", "newer: install a newer isxctl"),
+        (
+            (1, oldest),
+            level::SERVED - 1,
+            "isxd 0.2.0",
+            "newer: to upgrade its cluster, stop all its nodes",
+        ),
+        (
+            (newest + 1, newest + 2),
+            level::NEWEST + 2,
+            "isxd 0.6.0",
+            "one release at a time",
+        ),
     ] {
-        let refusal = negotiate(protocols, level, "isxctl").unwrap_err();
+        let refusal = negotiate(protocols, level, software).unwrap_err();
         assert!(refusal.text.contains(step), "{}", refusal.text);
     }
 }

@@ -33,17 +33,20 @@ pub fn negotiate((oldest, newest): (u32, u32), level: u32, software: &str) -> Re
 /// A node's refusal of a hello, for the caller's user. Releases up to 0.3.0 only list their versions, so this adds the upgrade step.
 pub fn explain_refusal(error: WireError) -> WireError {
     match error.code == Code::ProtocolVersion && error.text.starts_with("you speak versions") {
-        true => too_old("the node"),
+        true => too_old("isxd"),
         false => error,
     }
 }
 
 fn too_old(software: &str) -> WireError {
-    let text = format!(
-        "{software} is too old for isx {VERSION}, which talks to release 0.3.0 and newer: install a newer isxctl, and rebuild Rust \
-         programs with a newer isx-client. To upgrade an older cluster, stop all its nodes and start them with isxd {VERSION}, \
-         or upgrade to 0.3.0 first"
-    );
+    let step = match software.starts_with("isxd") {
+        true => format!(
+            "to upgrade its cluster, stop all its nodes and start them with isxd {VERSION}, or upgrade to 0.3.0 first. \
+             Until then, use the isxctl of its own release"
+        ),
+        false => "install a newer isxctl, and rebuild Rust programs with a newer isx-client".to_owned(),
+    };
+    let text = format!("{software} is too old for isx {VERSION}, which talks to release 0.3.0 and newer: {step}");
     WireError::new(Code::ProtocolVersion, text)
 }
 

@@ -203,7 +203,24 @@ fn check_target(cluster: &Cluster, target: Version, is_explicit: bool) -> Result
         };
         return Err(CtlError::new(exit::SKEW, message).next("isxctl upgrade status"));
     }
-    Ok(())
+    match unfinished_upgrade(cluster, target) {
+        Some(message) => Err(CtlError::new(exit::SKEW, message)),
+        None => Ok(()),
+    }
+}
+
+/// Why no node may run `target` yet. That release would raise the cluster's level for good, and cut off any older node.
+pub(super) fn unfinished_upgrade(cluster: &Cluster, target: Version) -> Option<String> {
+    let (level, needed) = (
+        cluster.levels().map(|node| node.active).max()?,
+        target.level().saturating_sub(1),
+    );
+    (level < needed).then(|| {
+        format!(
+            "the cluster is at feature level {level}, and a rolling upgrade to {target} needs level {needed}: \
+             finish and finalize the earlier upgrade with that release's isxctl"
+        )
+    })
 }
 
 pub(super) async fn run(env: &Environment, selection: &Selection) -> Ended {

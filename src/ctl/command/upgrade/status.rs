@@ -1,6 +1,7 @@
 //! `isxctl upgrade status`. It needs no quorum.
 use std::collections::BTreeSet;
 
+use super::plan::unfinished_upgrade;
 use super::version::Version;
 use crate::environment::{Ended, Environment};
 use crate::link::{Cluster, membership};
@@ -52,7 +53,7 @@ impl Phase {
             Self::Mixed => ("mixed", "the nodes run different versions", plan),
             Self::NotFinalized => (
                 "not-finalized",
-                "new features are off, and you can still go back",
+                "new features are off, and you can still go back to the previous release",
                 finalize,
             ),
             Self::Finalizing => ("finalizing", "the nodes are raising the feature level", finalize),
@@ -82,6 +83,8 @@ pub(super) fn print(env: &Environment, cluster: &Cluster) -> Ended {
         .column("BEHIND", "replicasBehind", |node| Some(levels(node)?.shards_behind))
         .with(cluster.member_nodes());
     let (phase, meaning, next) = Phase::of(cluster).description();
+    let unfinished = unfinished_upgrade(cluster, Version::own());
+    let next = next.filter(|_| unfinished.is_none());
     listing.about = cluster.envelope();
     listing.about.push(("phase", phase.into()));
     listing
@@ -91,6 +94,9 @@ pub(super) fn print(env: &Environment, cluster: &Cluster) -> Ended {
     let ended = env.print_listing(&listing)?;
     cluster.say_who_is_missing(env);
     env.say(&format!("{phase}: {meaning}"));
+    if let Some(why) = &unfinished {
+        env.say(why);
+    }
     for node in cluster
         .member_nodes()
         .filter(|node| node.overlay.intent == Intent::DrainLeaders)

@@ -113,6 +113,14 @@ fn going_back_is_explicit_and_ends_with_the_first_fence() {
 }
 
 #[test]
+fn an_earlier_upgrade_must_be_finalized_first() {
+    let unfinalized = (SERVED, SERVED - 1, SERVED - 1);
+    assert_eq!(plan(cluster([unfinalized; 3]), &[], None), Err(exit::SKEW));
+    // A node that has just started has not heard of the level yet.
+    assert!(plan(cluster([OLD, OLD, (SERVED, SERVED, 1)]), &[], None).is_ok());
+}
+
+#[test]
 fn phase_finding_and_finalize_follow_the_levels() {
     let codes = |cluster: &Cluster| {
         let codes = findings(&Typed::default(), cluster, Some(&[]))
