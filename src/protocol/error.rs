@@ -201,7 +201,7 @@ codes! {
         "The cluster ids differ. Check the endpoint and the context (`isxctl context show`).";
     /// Handshake: no common protocol.
     ProtocolVersion = 1403, Refused, ThisAttempt, "no protocol version in common" => "incompatible protocol versions",
-        "The two programs share no protocol version. Upgrade the older one. A cluster that is more than one release older must stop all its nodes for that.";
+        "The two programs share no protocol version. Upgrade the older one. A cluster upgrades one release at a time, or with all its nodes stopped.";
     /// Handshake: certificate does not prove the node id, or the store id changed.
     NotProven = 1404, Refused, ThisAttempt, "the peer is not what it says it is" => "peer identity not verified",
         "The certificate does not match the claimed node id, or the node's store is not the one it registered. A node whose disk was wiped, restored or cloned must not vote. Replace it under a new id.";

@@ -2,7 +2,9 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
+use super::plan::unfinished_upgrade;
 use super::survey::check_access;
+use super::version::Version;
 use super::wait::until_clear;
 use super::{blocker, node_down, refuse, status};
 use crate::environment::{Ended, Environment};
@@ -69,6 +71,9 @@ fn is_recorded(cluster: &Cluster) -> bool {
 
 /// The directory checks the same, but an older one cannot decode the order.
 pub(super) fn check(cluster: &Cluster) -> Result<(), CtlError> {
+    if let Some(message) = unfinished_upgrade(cluster, Version::own()) {
+        return Err(CtlError::new(exit::SKEW, message));
+    }
     let skewed = cluster.answered.iter().filter_map(|(&node, status)| {
         let (advice, next) = match status.levels.supported.cmp(&NEWEST) {
             Ordering::Less => ("upgrade it first", "isxctl upgrade plan"),

@@ -211,14 +211,12 @@ fn check_target(cluster: &Cluster, target: Version, is_explicit: bool) -> Result
 
 /// Why no node may run `target` yet. That release would raise the cluster's level for good, and cut off any older node.
 pub(super) fn unfinished_upgrade(cluster: &Cluster, target: Version) -> Option<String> {
-    let (level, needed) = (
-        cluster.levels().map(|node| node.active).max()?,
-        target.level().saturating_sub(1),
-    );
+    let (level, previous) = (cluster.levels().map(|node| node.active).max()?, target.previous()?);
+    let needed = previous.level();
     (level < needed).then(|| {
         format!(
             "the cluster is at feature level {level}, and a rolling upgrade to {target} needs level {needed}: \
-             finish and finalize the earlier upgrade with that release's isxctl"
+             upgrade it to {previous} and finalize, with the isxctl of {previous}"
         )
     })
 }

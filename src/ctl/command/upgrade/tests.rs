@@ -116,6 +116,8 @@ fn going_back_is_explicit_and_ends_with_the_first_fence() {
 fn an_earlier_upgrade_must_be_finalized_first() {
     let unfinalized = (SERVED, SERVED - 1, SERVED - 1);
     assert_eq!(plan(cluster([unfinalized; 3]), &[], None), Err(exit::SKEW));
+    let refusal = finalize::check(&cluster([unfinalized; 3])).unwrap_err();
+    assert!(refusal.message.contains("the isxctl of 0.3.0"));
     // A node that has just started has not heard of the level yet.
     assert!(plan(cluster([OLD, OLD, (SERVED, SERVED, 1)]), &[], None).is_ok());
 }

@@ -26,6 +26,11 @@ impl Version {
         status.version.parse().ok()
     }
 
+    /// The release that added the level before this one's.
+    pub(super) fn previous(self) -> Option<Self> {
+        FIRST_RELEASES.get(self.level().checked_sub(2)? as usize).copied()
+    }
+
     /// The highest level that this release is known to support.
     pub(super) fn level(self) -> u32 {
         FIRST_RELEASES.iter().filter(|&&first| first <= self).count() as u32
