@@ -12,6 +12,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::Position;
 use isx_protocol::path::Path;
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, ListItem};
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::schema::{Field, FieldType, Raw, Schema, index};
 
 /// Entities that have a value.
@@ -120,8 +121,7 @@ impl Client {
             .index_state(service)
             .await?
             .unbuilt
-            .iter()
-            .any(|name| name == index))
+            .contains(&Derived::Index(index.to_owned())))
     }
 
     /// How far the index over a field is behind, from the messages that its entities have outstanding.

@@ -79,8 +79,8 @@ pub(super) struct Link {
     pub(super) not_before: Instant,
     pub(super) pause: Duration,
     pub(super) last_error: String,
-    /// The node refused the last dial, because this client's access has ended.
-    pub(super) forbidden: Option<WireError>,
+    /// The node's refusal of this client's user, certificate or version, which no retry changes.
+    pub(super) refusal: Option<WireError>,
 }
 
 impl Link {
@@ -91,7 +91,7 @@ impl Link {
             not_before: now,
             pause: REDIAL_MIN,
             last_error: "not tried yet".to_owned(),
-            forbidden: None,
+            refusal: None,
         }
     }
 
@@ -142,7 +142,14 @@ impl Client {
                 if let Some(up) = state.links.get(&node).and_then(|link| link.up.clone()) {
                     return Ok(up);
                 }
+                // The next dial finds out whether the node has been upgraded meanwhile.
                 self.dial_soon(&mut state, node, false);
+                let settled = state.links.get(&node).filter(|link| !link.is_dialling);
+                if let Some(refusal) = settled.and_then(|link| link.refusal.clone())
+                    && refusal.code == Code::ProtocolVersion
+                {
+                    return Err(ClientError::Refused(refusal));
+                }
             }
             let look_again = deadline.min(Instant::now() + REDIAL_MIN);
             let _ = timeout_at(look_again.into(), dialled).await;
@@ -267,9 +274,9 @@ impl Client {
 }
 
 impl Shared {
-    /// The refusal of this client's user or certificate, which no retry changes.
-    pub(super) fn forbidden(&self) -> Option<WireError> {
-        self.state().links.values().find_map(|link| link.forbidden.clone())
+    /// Any node's final refusal of this client.
+    pub(super) fn refusal(&self) -> Option<WireError> {
+        self.state().links.values().find_map(|link| link.refusal.clone())
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -287,14 +294,16 @@ impl Shared {
         link.is_dialling = false;
         let old = match result {
             Ok(connection) => {
-                (link.pause, link.forbidden) = (REDIAL_MIN, None);
+                (link.pause, link.refusal) = (REDIAL_MIN, None);
                 self.dials.fetch_add(1, Ordering::Relaxed);
                 link.up.replace(connection)
             }
             Err(error) => {
                 link.last_error = error.to_string();
-                link.forbidden = match error {
-                    DialError::Refused(error) if error.code == Code::Forbidden => Some(error),
+                link.refusal = match error {
+                    DialError::Refused(error) if matches!(error.code, Code::Forbidden | Code::ProtocolVersion) => {
+                        Some(error)
+                    }
                     _ => None,
                 };
                 link.not_before = now + link.pause;

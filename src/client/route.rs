@@ -201,7 +201,7 @@ impl Client {
                     }
                 }
                 Effect::Wait { until } => driver.wait(until).await,
-                Effect::Dial { until } => match self.shared.forbidden() {
+                Effect::Dial { until } => match self.shared.refusal() {
                     Some(error) if was_sent && request.may_change() => return Err(unknown(request, error.to_string())),
                     Some(error) => return Err(ClientError::Refused(error)),
                     None => driver.dial(until).await,

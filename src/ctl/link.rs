@@ -28,6 +28,7 @@ use crate::roll_call;
 use isx_client::{Client, ClientError};
 use isx_health::{ServiceError, Survey};
 use isx_protocol::ask;
+use isx_protocol::error::Code;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::op::Intent;
@@ -155,18 +156,15 @@ impl Cluster {
     ) -> Result<Self, CtlError> {
         let (mut nodes, mut answered, mut silent) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         let asked = Instant::now();
-        for (node, status) in statuses.await {
+        let statuses = statuses.await;
+        check_releases(&statuses)?;
+        for (node, status) in statuses {
             match status {
                 Ok(status) => {
                     answered.insert(node.id, status);
                 }
-                Err(error)
-                    if error
-                        .wire()
-                        .is_some_and(|error| error.code == isx_protocol::error::Code::Forbidden) =>
-                {
-                    return Err(error.into());
-                }
+                Err(error) if handlers::has_code(&error, Code::Forbidden) => return Err(error.into()),
+
                 Err(error) => {
                     silent.insert(node.id, why(error));
                 }
@@ -269,6 +267,22 @@ impl Cluster {
         }
         envelope
     }
+}
+
+/// A node of a release that this program cannot talk to is not down, so a report without it would be wrong.
+pub(crate) fn check_releases(statuses: &statuses::Statuses) -> Result<(), CtlError> {
+    for (node, status) in statuses {
+        if let Err(ClientError::Refused(refusal)) = status
+            && refusal.code == Code::ProtocolVersion
+        {
+            let mut error = CtlError::from(refusal.clone());
+            error
+                .causes
+                .push(format!("{} at {} runs another release", node.name, node.address));
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Why a node did not answer, without naming it again.

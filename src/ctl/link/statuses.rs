@@ -22,7 +22,7 @@ const HEARD_WITHIN_MS: u64 = 1_500;
 /// Peers that are asked at once.
 const RELAYS: usize = 2;
 
-pub(super) type Statuses = Vec<(NodeInfo, Result<NodeStatus, ClientError>)>;
+pub(crate) type Statuses = Vec<(NodeInfo, Result<NodeStatus, ClientError>)>;
 
 /// Shows which nodes have not answered yet.
 pub(super) async fn direct(env: &Environment, client: &Client, limit: Duration) -> Statuses {

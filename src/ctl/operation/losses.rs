@@ -1,6 +1,5 @@
 //! Warnings about a change: what the cluster loses with a node, and which shards ignore a new number of replicas.
 use isx_protocol::id::NodeId;
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::op::Goal;
 use isx_protocol::shard_map::MapView;
 
@@ -15,7 +14,7 @@ pub(crate) fn of_node(map: &MapView, node: NodeId) -> Vec<String> {
             .filter(|other| other.id != node && other.membership == isx_protocol::shard_map::Membership::Active)
     };
     let (name, mut warnings) = (&leaving.name, Vec::new());
-    let left = match Vec::from_iter(others().filter(|other| other.signs && other.store_id != GIVEN_UP_STORE))[..] {
+    let left = match Vec::from_iter(others().filter(|other| other.signs && !other.is_given_up()))[..] {
         [] => Some("no node".to_owned()),
         [only] => Some(format!("only {}", only.name)),
         _ => None,

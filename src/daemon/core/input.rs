@@ -27,6 +27,13 @@ pub enum Input {
         /// What it was answered with instead of being done.
         error: Option<Code>,
     },
+    /// A finding of this node began or ended.
+    Finding {
+        /// Its code.
+        code: String,
+        /// What has changed, in a sentence.
+        what: String,
+    },
     /// A peer, proven by certificate and store id, sent these.
     Received {
         /// Who sent them.

@@ -4,7 +4,7 @@ use crate::Survey;
 use crate::command;
 use crate::text::span;
 use isx_protocol::id::NodeId;
-use isx_protocol::member::{GIVEN_UP_STORE, is_loopback, is_same_address};
+use isx_protocol::member::{is_loopback, is_same_address};
 use isx_protocol::observation::{ASKED_TO_STOP, Observation, Reach};
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_protocol::waits::{Object, WaitCode, some_of};
@@ -67,7 +67,7 @@ fn is_refused(cluster: &Survey, node: NodeId) -> bool {
 
 fn is_given_up(cluster: &Survey, node: NodeId) -> bool {
     let mut nodes = cluster.nodes.iter();
-    nodes.any(|info| info.id == node && info.store_id == GIVEN_UP_STORE)
+    nodes.any(|info| info.id == node && info.is_given_up())
 }
 
 /// Whether the node itself has shown that it lacks its data, or an operator has given it up. Silence shows neither.

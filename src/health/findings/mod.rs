@@ -14,7 +14,6 @@ use crate::advice::{CODES, OF_RECOVERY};
 use crate::text::span;
 use crate::{Amount, Survey, command};
 use isx_protocol::id::NodeId;
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::op::{OpState, OpView};
 use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::{Membership, NodeInfo};
@@ -370,7 +369,7 @@ fn signers(cluster: &Survey, found: &mut Found) {
         cluster.nodes.iter().filter(is_member)
     };
     let (signing, silent): (Vec<&NodeInfo>, Vec<&NodeInfo>) = members()
-        .filter(|info| info.signs && info.store_id != GIVEN_UP_STORE)
+        .filter(|info| info.signs && !info.is_given_up())
         .partition(|info| cluster.answered.contains_key(&info.id));
     // Members that have not told yet whether they hold the key are new.
     if members().count() > 1 && signing.len() < 2 && members().all(|info| info.store_id != 0) {

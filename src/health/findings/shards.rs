@@ -8,7 +8,7 @@ use crate::text::span;
 use crate::{ShardHealth, Survey};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::schema::rebuild;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
 
 pub(super) fn look(cluster: &Survey, found: &mut Found) {
@@ -22,32 +22,25 @@ pub(super) fn look(cluster: &Survey, found: &mut Found) {
     for shard in cluster.shards.values() {
         frozen(cluster, shard, found);
     }
-    for index in &cluster.policy.unbuilt {
-        let source = rebuild::linked_services(index).map(|(_, child)| child);
-        if let Some(child) = source.or(rebuild::timed_service(index)) {
-            let what = format!("{} are being rebuilt", rebuild::describe(index));
-            found.add(
-                "INDEX_UNBUILT",
-                Severity::Warn,
-                None,
-                what,
-                command!("isxctl why {}", child),
-            );
-        }
-        if cluster
-            .services
-            .iter()
-            .any(|info| info.name == *index && info.dropping.is_none())
-        {
-            let what = format!("{index} is not built yet and may miss older entities");
-            found.add(
-                "INDEX_UNBUILT",
-                Severity::Warn,
-                None,
-                what,
+    for derived in &cluster.policy.unbuilt {
+        let is_live = |name: &str| {
+            cluster
+                .services
+                .iter()
+                .any(|info| info.name == name && info.dropping.is_none())
+        };
+        let (what, next) = match derived {
+            Derived::Index(index) if !is_live(index) => continue,
+            Derived::Index(index) => (
+                format!("{index} is not built yet and may miss older entities"),
                 command!("isxctl index rebuild {}", index),
-            );
-        }
+            ),
+            Derived::Links { .. } | Derived::Timers(_) => (
+                format!("{derived} are being rebuilt"),
+                command!("isxctl why {}", derived.source()),
+            ),
+        };
+        found.add("INDEX_UNBUILT", Severity::Warn, None, what, next);
     }
 }
 

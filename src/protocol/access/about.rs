@@ -114,7 +114,7 @@ fn order_text(order: &Order) -> String {
         Order::Finalize { level } => format!("Finalize feature level {level}"),
         Order::Mute { code, for_ms } => format!("Mute {code} for {}", crate::units::span_text(*for_ms)),
         Order::RevokeToken(token) => format!("RevokeToken {token}"),
-        Order::IndexBuilt { index } => format!("IndexBuilt {index}"),
+        Order::IndexBuilt { index } => format!("IndexBuilt {}", index.encoded()),
     }
 }
 
@@ -177,7 +177,7 @@ mod tests {
                     Order::Access(AccessChange::Revoke { key }) => vec![key.clone()],
                     Order::CreateReplacementToken { old, token } => vec![old.to_string(), token.hash.id().to_string()],
                     Order::RevokeToken(token) => vec![token.to_string()],
-                    Order::IndexBuilt { index } => vec![index.clone()],
+                    Order::IndexBuilt { index } => vec![index.encoded()],
                 };
                 let id = crate::id::RequestId(1);
                 let order = sample.value;

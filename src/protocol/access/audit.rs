@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Proof};
 use crate::id::NodeId;
-use crate::principal::Role;
+use crate::principal::{Principal, Role};
 
 pub use crate::principal::CallerAddress;
 
@@ -46,6 +46,84 @@ pub struct AuditEntry {
     pub error: Option<Code>,
     /// How often the same thing ended the same way since the entry before.
     pub times: u64,
+}
+
+/// A finding began or ended, as one node saw it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FindingChange {
+    /// When, by the node's wall clock. Unit: ms since 1970.
+    pub wall_ms: u64,
+    /// The node.
+    pub node: NodeId,
+    /// Counted together with the node's audit entries.
+    pub number: u64,
+    /// The finding's code.
+    pub code: String,
+    /// What has changed, in a sentence.
+    pub what: String,
+}
+
+/// What a node reports to the directory for its records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "AuditEntry", into = "AuditEntry")]
+pub enum Report {
+    /// For the audit trail.
+    Audit(AuditEntry),
+    /// For the cluster's events.
+    Finding(FindingChange),
+}
+
+impl Report {
+    /// Its place among the node's reports.
+    pub fn number(&self) -> u64 {
+        match self {
+            Self::Audit(entry) => entry.number,
+            Self::Finding(change) => change.number,
+        }
+    }
+}
+
+/// Releases up to 0.3.0 logged a finding as an audit entry with this call.
+const FINDING_CALL: &str = "Finding";
+
+impl From<AuditEntry> for Report {
+    fn from(entry: AuditEntry) -> Self {
+        if entry.call != FINDING_CALL {
+            return Self::Audit(entry);
+        }
+        let entry = entry.bounded();
+        let (code, what) = entry.about.split_once(' ').unwrap_or(("", &entry.about));
+        Self::Finding(FindingChange {
+            wall_ms: entry.wall_ms,
+            node: entry.node,
+            number: entry.number,
+            code: code.to_owned(),
+            what: what.to_owned(),
+        })
+    }
+}
+
+impl From<Report> for AuditEntry {
+    fn from(report: Report) -> Self {
+        let change = match report {
+            Report::Audit(entry) => return entry,
+            Report::Finding(change) => change,
+        };
+        let Principal { name: who, role, from } = Principal::isx();
+        let entry = Self {
+            wall_ms: change.wall_ms,
+            node: change.node,
+            number: change.number,
+            who,
+            role,
+            from,
+            call: FINDING_CALL.to_owned(),
+            about: format!("{} {}", change.code, change.what),
+            error: None,
+            times: 1,
+        };
+        entry.bounded()
+    }
 }
 
 /// How something in the trail ended.

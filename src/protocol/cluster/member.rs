@@ -284,6 +284,13 @@ pub const ADDRESS_FORMS: &[(&str, bool, bool)] = &[
 #[doc(hidden)]
 pub const GIVEN_UP_STORE: u128 = u128::MAX;
 
+impl crate::shard_map::NodeInfo {
+    /// Whether `isxd accept-loss` or `isxctl recover` has given the node up.
+    pub fn is_given_up(&self) -> bool {
+        self.store_id == GIVEN_UP_STORE
+    }
+}
+
 /// What such a node is told when it connects.
 #[doc(hidden)]
 pub fn given_up(node: crate::id::NodeId) -> crate::error::WireError {

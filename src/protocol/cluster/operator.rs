@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, OpId, ShardId};
 use crate::op::{Goal, OpBlocker, Pace};
+use crate::schema::rebuild::Derived;
 use crate::token::{HttpToken, NewToken, TokenHash, TokenId, TokenView};
 
 pub use crate::policy::{
@@ -118,7 +119,7 @@ pub enum Order {
     /// An index has an entry for every entity that should have one.
     IndexBuilt {
         /// Its name, as in `campaign.by-channel`.
-        index: String,
+        index: Derived,
     },
     /// A bearer token for HTTP; answered with [`Told::HttpTokens`].
     CreateHttpToken {

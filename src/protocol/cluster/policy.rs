@@ -5,6 +5,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, ShardId};
+use crate::schema::rebuild::Derived;
 use crate::shard::ShardDescriptor;
 use crate::token::{HttpToken, TokenHash};
 use crate::units::{MAP_REFRESH, ROUTER_RETRY, span_text};
@@ -21,7 +22,7 @@ pub struct Policy {
     /// Entries of shards' logs that take no effect.
     pub skips: BTreeSet<SkippedEntry>,
     /// Indexes that may lack entities: those older than the index have no entry until it is built.
-    pub unbuilt: BTreeSet<String>,
+    pub unbuilt: BTreeSet<Derived>,
     /// Bearer tokens that gateways accept.
     pub http_tokens: BTreeMap<TokenHash, HttpToken>,
     /// Findings that do not count for the cluster's health, by code. Some may have ended.

@@ -59,15 +59,17 @@ pub enum BodyOf<R> {
     },
     /// A child tells its parent that it is there, and what it feeds; said again, it replaces what was said before.
     Attach {
-        /// The relation in which it is a child.
-        relation: String,
+        /// The relation in which it is a child. A rebuild names none, and its message changes no document and triggers nothing.
+        #[serde(with = "empty_if_none")]
+        relation: Option<String>,
         /// Values by name.
         values: Vec<(String, i64)>,
     },
     /// A child tells its parent that it goes.
     Leave {
-        /// The relation in which it was a child.
-        relation: String,
+        /// The relation in which it was a child. A rebuild names none.
+        #[serde(with = "empty_if_none")]
+        relation: Option<String>,
     },
     /// Set aside an amount until it is confirmed or cancelled.
     Reserve {
@@ -151,6 +153,19 @@ pub enum BodyOf<R> {
     },
     /// The outcome of an `Ask`. Only nodes see it.
     Answer { token: String, outcome: Answer },
+}
+
+/// Stores a missing name as the empty text, as releases up to 0.3.0 did.
+mod empty_if_none {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(name: &Option<String>, output: S) -> Result<S::Ok, S::Error> {
+        output.serialize_str(name.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+        Ok(Some(String::deserialize(input)?).filter(|name| !name.is_empty()))
+    }
 }
 
 /// The outcome of a run's call.
@@ -563,7 +578,7 @@ impl<R> BodyOf<R> {
             Self::Merge { patch } => patch.len(),
             Self::Call { action, params } => action.len() + params.len(),
             Self::Attach { relation, values } => {
-                relation.len() + values.iter().map(|(name, _)| name.len() + 10).sum::<usize>()
+                relation.as_ref().map_or(0, String::len) + values.iter().map(|(name, _)| name.len() + 10).sum::<usize>()
             }
             Self::Refused {
                 action,
@@ -571,7 +586,8 @@ impl<R> BodyOf<R> {
                 returned,
                 ..
             } => action.len() + reason.len() + 20 + returned.as_ref().map_or(0, |body| size(body)),
-            Self::Detach { field: text } | Self::Leave { relation: text } | Self::Cancelled { by: text } => text.len(),
+            Self::Leave { relation } => relation.as_ref().map_or(0, String::len),
+            Self::Detach { field: text } | Self::Cancelled { by: text } => text.len(),
             Self::Reserve { resource, .. } => resource.len() + 30,
             Self::Decided { reason, .. } => reason.len() + 30,
             Self::Settlement(_) => NAME_BYTES_MAX + 40,
@@ -606,14 +622,14 @@ impl Body {
             Body::Detach { field } => name("the field", field),
             Body::Call { action, params } => name("the action", action).and_then(|()| check_document(params)),
             Body::Attach { relation, values } => {
-                name("the relation", relation)?;
+                name("the relation", relation.as_deref().unwrap_or_default())?;
                 if values.len() > FEED_VALUES_MAX {
                     let text = format!("{} values, {FEED_VALUES_MAX} are allowed", values.len());
                     return bad(Code::TooLarge, text);
                 }
                 values.iter().try_for_each(|(value, _)| name("a value", value))
             }
-            Body::Leave { relation } => name("the relation", relation),
+            Body::Leave { relation } => name("the relation", relation.as_deref().unwrap_or_default()),
             Body::Reserve { .. } | Body::Confirm { .. } | Body::Cancel { .. } | Body::Settlement(_) => bad(
                 Code::BadRequest,
                 format!(

@@ -9,6 +9,7 @@ use crate::commit::Commit;
 use crate::error::{Code, WireError};
 use crate::id::RequestId;
 use crate::key::{self, Position};
+use crate::schema::rebuild::Renewal;
 use crate::syntax;
 use crate::tentative::Tentative;
 use crate::units::ENTITY_TTL;
@@ -154,8 +155,8 @@ pub enum Change {
     /// Send the entity's entry in an index anew, and take back entries that are not its own. Its version stays, and there
     /// need not be such an entity any more.
     Reindex {
-        /// The field.
-        field: String,
+        /// What is sent.
+        field: Renewal,
         /// Whether the asker knows the field as one with an index.
         indexed: bool,
         /// Keys of entries about this entity that were found; at most [`STALE_ENTRIES_MAX`].
@@ -195,7 +196,7 @@ impl Change {
             Change::Commit(commit) => commit.size(),
             Change::Inbox(write) => crate::codec::length(write),
             Change::Reindex { field, stale, .. } => {
-                field.len() + stale.iter().map(|entry| entry.len() + 2).sum::<usize>()
+                field.encoded().len() + stale.iter().map(|entry| entry.len() + 2).sum::<usize>()
             }
         }
     }

@@ -5,8 +5,6 @@ use crate::id::OpId;
 
 /// Events in one answer; each has at most about 3 kB. Unit: events.
 pub const EVENTS_TOLD_MAX: u32 = 1_000;
-/// The call under which a node reports that a finding began or ended. No request has this name.
-pub const FINDING: &str = "Finding";
 
 /// What an event is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -10,6 +10,21 @@ use crate::shard::{ReplicaDescriptor, ShardDescriptor};
 use crate::timeline::Timeline;
 use crate::waits::Wait;
 
+/// Counters of messages by how long they were on their way, each without those before it. Unit: ms.
+pub const MESSAGE_LAGS: [(u64, &str); 11] = [
+    (2, "messages_within_2_ms"),
+    (5, "messages_within_5_ms"),
+    (10, "messages_within_10_ms"),
+    (20, "messages_within_20_ms"),
+    (50, "messages_within_50_ms"),
+    (100, "messages_within_100_ms"),
+    (200, "messages_within_200_ms"),
+    (500, "messages_within_500_ms"),
+    (1_000, "messages_within_1000_ms"),
+    (2_000, "messages_within_2000_ms"),
+    (5_000, "messages_within_5000_ms"),
+];
+
 /// How a node sees itself and its cluster. Needs no quorum and no other node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {

@@ -13,6 +13,7 @@ use crate::key::{ENTITY_KEY_BYTES_MAX, Position};
 use crate::path::Path;
 use crate::predicate::Operator;
 use crate::schema::column::{COLUMNS_MAX, Column, INSTANT, encode, stored};
+use crate::schema::rebuild::Derived;
 use crate::schema::{Document, Field, FieldType, Schema, index};
 use crate::{grammar, listing};
 
@@ -153,10 +154,11 @@ impl Plan {
     /// Returns `None` if this index does not help, or may lack matching entities.
     fn access_by(&self, service: &str, field: &Field, state: &IndexState) -> Option<Access> {
         let name = index::service_of(service, &field.name);
-        let is_textual = field.kind == FieldType::Timestamp && state.upgrading.contains(&name);
+        let derived = Derived::Index(name.clone());
+        let is_textual = field.kind == FieldType::Timestamp && state.upgrading.contains(&derived);
         let columns = field.columns();
         let mut access = Access {
-            is_unbuilt: state.unbuilt.contains(&name),
+            is_unbuilt: state.unbuilt.contains(&derived),
             service: name,
             has_list: columns.iter().any(Column::is_list),
             included: field.included().map(str::to_owned).collect(),

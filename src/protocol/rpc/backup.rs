@@ -14,6 +14,7 @@ use crate::reclaim::Floors;
 use crate::recovery::{Overview, RecoveryStep, Survivor};
 use crate::request::Response;
 use crate::schema::bundle::SchemaRecord;
+use crate::schema::rebuild::Derived;
 use crate::shard_clock::ShardClock;
 use crate::shard_map::ServiceInfo;
 use crate::standby::{CutPart, StandbyState, StandbyStep};
@@ -90,7 +91,7 @@ pub enum DirectoryStep {
     },
     /// Drops all services, provided that `services` are their numbers. New shards start `generations` after `epoch`.
     Begin {
-        backup: String,
+        backup: RestoreSource,
         services: Vec<u64>,
         epoch: Epoch,
         generations: u64,
@@ -105,7 +106,7 @@ pub enum DirectoryStep {
     SetSchemas {
         restore: u64,
         schemas: Vec<SchemaRecord>,
-        unbuilt: Vec<String>,
+        unbuilt: Vec<Derived>,
         recheck: bool,
     },
     /// Moves the restore to a later phase.
@@ -167,10 +168,45 @@ pub enum RestorePhase {
     Done,
 }
 
+/// What a restore loads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct RestoreSource {
+    /// A backup's id, or a point of a continuous backup.
+    pub id: String,
+    /// Whether it is the base of a standby.
+    pub is_standby: bool,
+}
+
+/// Marks a standby's base in the stored form, as in release 0.3.0.
+const STANDBY_PREFIX: &str = "standby:";
+
+impl From<String> for RestoreSource {
+    fn from(stored: String) -> Self {
+        let base = stored.strip_prefix(STANDBY_PREFIX).map(str::to_owned);
+        Self {
+            is_standby: base.is_some(),
+            id: base.unwrap_or(stored),
+        }
+    }
+}
+
+impl From<RestoreSource> for String {
+    fn from(source: RestoreSource) -> Self {
+        source.to_string()
+    }
+}
+
+impl std::fmt::Display for RestoreSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{}", if self.is_standby { STANDBY_PREFIX } else { "" }, self.id)
+    }
+}
+
 /// A cluster's latest restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreState {
-    pub backup: String,
+    pub backup: RestoreSource,
     pub number: u64,
     pub phase: RestorePhase,
     /// The first epoch of its shards.

@@ -19,7 +19,7 @@ use crate::trace::TraceParent;
 
 pub use crate::codec::DOCUMENT_BYTES_MAX;
 pub use crate::shard_map::RouteHint;
-pub use crate::status::{BackupTimes, NodeStatus, PeerStatus, ReplicaStatus};
+pub use crate::status::{BackupTimes, MESSAGE_LAGS, NodeStatus, PeerStatus, ReplicaStatus};
 pub use crate::write::{Change, Condition, STALE_ENTRIES_MAX, Write};
 
 /// Most items in one answer to a listing.
@@ -462,7 +462,7 @@ pub enum Request {
     /// Entries of a node's audit trail, for the directory to keep. Answered with `Asked`.
     NoteAudit {
         /// In the order in which they were made; at most [`crate::audit::AUDIT_REPORT_MAX`].
-        entries: Vec<crate::audit::AuditEntry>,
+        entries: Vec<crate::audit::Report>,
         /// Makes a repeat harmless.
         id: RequestId,
     },

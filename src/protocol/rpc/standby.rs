@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::key::KeyRange;
 use crate::reclaim::Floors;
 use crate::schema::bundle::SchemaRecord;
+use crate::schema::rebuild::Derived;
 use crate::shard_clock::ShardClock;
 
 /// A part of what a cut changes in one shard of a standby. The parts of a cut can arrive in any order, and more than once.
@@ -53,7 +54,7 @@ pub enum StandbyStep {
         round: u64,
         services: Vec<SourceService>,
         schemas: Vec<SchemaRecord>,
-        unbuilt: Vec<String>,
+        unbuilt: Vec<Derived>,
         recheck: bool,
         ca: Option<String>,
     },
@@ -83,7 +84,7 @@ pub struct StandbyState {
     /// The time of the cut that was reached, by the collector's clock. Unit: ms since 1970.
     pub time_ms: u64,
     /// What must be rebuilt after the promotion, as in a catalog.
-    pub unbuilt: Vec<String>,
+    pub unbuilt: Vec<Derived>,
     pub recheck: bool,
     pub is_promoting: bool,
 }

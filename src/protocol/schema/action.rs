@@ -348,7 +348,9 @@ impl Ruleset {
                 sends.push(Send {
                     service: service.clone(),
                     key: key.clone(),
-                    body: Arc::new(Body::Leave { relation }),
+                    body: Arc::new(Body::Leave {
+                        relation: Some(relation),
+                    }),
                 });
             }
         }
@@ -356,7 +358,10 @@ impl Ruleset {
             if !is_known || !before.contains(parent) {
                 let (service, key, values) = parent.clone();
                 let relation = relation(&service);
-                let body = Arc::new(Body::Attach { relation, values });
+                let body = Arc::new(Body::Attach {
+                    relation: Some(relation),
+                    values,
+                });
                 sends.push(Send { service, key, body });
             }
         }

@@ -4,6 +4,10 @@
 //! aggregates of their parents. A rebuild makes four [passes](Pass). It changes the target only through writes of the source
 //! entities, which judge by their current documents. So a late or repeated step is harmless.
 #![allow(missing_docs, reason = "many items are public only for isx's other crates")]
+mod encoding;
+
+use std::fmt;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -14,80 +18,100 @@ use crate::policy::Policy;
 
 /// Most tasks in one request or answer.
 pub const TASKS_MAX: usize = 1_024;
-/// In `Change::Reindex`, this prefix and a parent's service stand for the links to that parent; `stale` has parents' keys. The
-/// prefix alone stands for the entity's own rows about children; `stale` has `RELATION KEY`.
-pub const LINKS: &str = ".";
-/// In `Change::Reindex`, this field stands for the timers that the entity's schema declares.
-pub const TIMERS: &str = "..timers";
 
-/// The name under which the entities of a service get its schema's timers. Like a [`links_name`], it is no service's name.
-pub fn timers_name(service: &str) -> String {
-    index::service_of(service, TIMERS)
+/// Data that follows from documents, and that a rebuild renews.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum Derived {
+    /// The entries of the index with this name.
+    Index(String),
+    /// The lists of children and the aggregates that one service feeds in another.
+    Links { parent: String, child: String },
+    /// The timers that the schema of this service declares.
+    Timers(String),
 }
 
-/// The service of a [`timers_name`].
-pub fn timed_service(name: &str) -> Option<&str> {
-    index::parts(name).and_then(|(service, field)| (field == TIMERS).then_some(service))
-}
+impl Derived {
+    /// The service whose schema declares it.
+    pub fn owner(&self) -> &str {
+        match self {
+            Self::Index(name) => index::parts(name).map_or(name, |(service, _)| service),
+            Self::Links { parent: service, .. } | Self::Timers(service) => service,
+        }
+    }
 
-/// The name under which the links between two services are rebuilt. It has the form of an index's name, so that it fits
-/// [`Policy::unbuilt`], but no service has it.
-pub fn links_name(parent: &str, child: &str) -> String {
-    index::service_of(parent, &format!("{LINKS}{child}"))
-}
+    /// The service whose entities maintain it.
+    pub fn source(&self) -> &str {
+        match self {
+            Self::Links { child, .. } => child,
+            Self::Index(_) | Self::Timers(_) => self.owner(),
+        }
+    }
 
-/// The parent and the child of a [`links_name`].
-pub fn linked_services(name: &str) -> Option<(&str, &str)> {
-    let (parent, rest) = index::parts(name).filter(|(_, rest)| *rest != TIMERS)?;
-    Some((parent, rest.strip_prefix(LINKS)?))
-}
-
-/// Names a rebuild for people.
-pub fn describe(name: &str) -> String {
-    match linked_services(name) {
-        Some((parent, child)) => format!("the links and aggregates from {child} to {parent}"),
-        None if let Some(service) = timed_service(name) => format!("the timers of {service}"),
-        None => name.to_owned(),
+    /// The service that holds it.
+    pub fn target(&self) -> &str {
+        match self {
+            Self::Index(service) | Self::Links { parent: service, .. } | Self::Timers(service) => service,
+        }
     }
 }
 
-/// The source and the target of the rebuild with this name.
-pub fn source_and_target(name: &str) -> (&str, &str) {
-    match linked_services(name) {
-        Some((parent, child)) => (child, parent),
-        None if let Some(service) = timed_service(name) => (service, service),
-        None => (index::parts(name).map_or(name, |(service, _)| service), name),
+impl fmt::Display for Derived {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Index(name) => f.write_str(name),
+            Self::Links { parent, child } => write!(f, "the links and aggregates from {child} to {parent}"),
+            Self::Timers(service) => write!(f, "the timers of {service}"),
+        }
     }
+}
+
+/// What `Change::Reindex` renews for one entity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum Renewal {
+    /// Its entries in the index over this field. Stale keys are those of entries.
+    Entries(String),
+    /// Its link to its parent in this service. Stale keys are those of former parents.
+    Parent(String),
+    /// Its rows about children. Stale keys have the form `RELATION KEY`.
+    Children,
+    /// The timers that its schema declares.
+    Timers,
 }
 
 impl Policy {
     /// Whether the aggregates and the lists of children of this service are being rebuilt, and may be incomplete.
     pub fn is_relinking(&self, service: &str) -> bool {
-        let mut links = self.unbuilt.iter().filter_map(|name| linked_services(name));
-        links.any(|(parent, _)| parent == service)
+        let is_own = |derived: &Derived| matches!(derived, Derived::Links { parent, .. } if parent == service);
+        self.unbuilt.iter().any(is_own)
     }
 }
 
-/// The names of the links that a new version of a schema outdates.
-pub fn outdated_links(old: Option<&Schema>, new: &Schema) -> Vec<String> {
+/// The links that a new version of a schema outdates.
+pub fn outdated_links(old: Option<&Schema>, new: &Schema) -> Vec<Derived> {
     let fed_by = |schema: &Schema, child: &str| {
         let relation = schema.children.iter().find(|relation| relation.service == child)?;
         let mut aggregates = schema.aggregates.clone();
         aggregates.retain(|aggregate| aggregate.of == relation.field);
         Some((relation.field.clone(), aggregates))
     };
-    let mut names = Vec::new();
+    let between = |parent: &str, child: &str| Derived::Links {
+        parent: parent.to_owned(),
+        child: child.to_owned(),
+    };
+    let mut links = Vec::new();
     for relation in old.into_iter().chain([new]).flat_map(|schema| &schema.children) {
         if old.and_then(|old| fed_by(old, &relation.service)) != fed_by(new, &relation.service) {
-            names.push(links_name(&new.service, &relation.service));
+            links.push(between(&new.service, &relation.service));
         }
     }
     for relation in &new.parents {
         if !old.is_some_and(|old| old.parents.contains(relation)) {
-            names.push(links_name(&relation.service, &new.service));
+            links.push(between(&relation.service, &new.service));
         }
     }
-    names
+    links
 }
 
 /// A service's schema and the state of its indexes, as of one moment.
@@ -98,10 +122,10 @@ pub struct IndexState {
     pub schema: Option<SchemaText>,
     /// The cluster's feature level.
     pub level: u32,
-    /// The indexes that may lack entities.
-    pub unbuilt: Vec<String>,
+    /// What may still lack entities.
+    pub unbuilt: Vec<Derived>,
     /// The indexes that were stored at level 1 and may still lack instants.
-    pub upgrading: Vec<String>,
+    pub upgrading: Vec<Derived>,
 }
 
 /// One walk over the shards of a service.
@@ -152,8 +176,7 @@ pub enum TaskKind {
 /// A bounded read for a rebuild.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildStep {
-    /// An index's name, or a [`links_name`].
-    pub name: String,
+    pub name: Derived,
     /// A shard with an older schema refuses the step.
     pub revision: u64,
     /// Where to look for tasks, if `tasks` is empty.
@@ -165,7 +188,7 @@ pub struct RebuildStep {
 impl RebuildStep {
     /// A position in the shard that answers.
     pub fn position(&self) -> Position {
-        let (source, target) = source_and_target(&self.name);
+        let (source, target) = (self.name.source(), self.name.target());
         match self.tasks.first() {
             Some(task) => task.entity.clone(),
             None if !self.cursor.row.is_empty() => Position(self.cursor.row.clone()),

@@ -380,8 +380,8 @@ fn show(send: &Send) -> String {
         Body::Delete => "delete".to_owned(),
         Body::Detach { field } => format!("detach {field}"),
         Body::Call { action, params } => format!("call {action} {}", String::from_utf8_lossy(params)),
-        Body::Attach { relation, values } => format!("attach {relation} {values:?}"),
-        Body::Leave { relation } => format!("leave {relation}"),
+        Body::Attach { relation, values } => format!("attach {} {values:?}", relation.as_ref().unwrap()),
+        Body::Leave { relation } => format!("leave {}", relation.as_ref().unwrap()),
         other => panic!("a schema sends no {other:?}"),
     };
     format!("{}/{} {act}", send.service, send.key)

@@ -360,7 +360,7 @@ impl Direction {
 /// What a message brings, short enough for a line.
 pub(crate) fn brings(body: &Body) -> String {
     let text = match body {
-        Body::Attach { relation, .. } | Body::Leave { relation } => relation.clone(),
+        Body::Attach { relation, .. } | Body::Leave { relation } => relation.clone().unwrap_or_default(),
         Body::Detach { field } => field.clone(),
         Body::Reserve {
             operation,

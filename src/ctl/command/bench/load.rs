@@ -19,6 +19,7 @@ use isx_protocol::activity::Body;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::request::Change;
+use isx_protocol::request::MESSAGE_LAGS;
 
 /// A preload keeps this much under way, so that each log entry holds many puts. Unit: bytes.
 const PRELOAD_IN_FLIGHT_BYTES: u64 = 512 << 10;
@@ -370,12 +371,7 @@ impl Delivered {
     fn between(before: &BTreeMap<String, u64>, after: &BTreeMap<String, u64>) -> Self {
         let at = |sums: &BTreeMap<String, u64>, name: &str| sums.get(name).copied().unwrap_or(0);
         let more = |name: &str| at(after, name).saturating_sub(at(before, name));
-        let bound = |name: &String| name.strip_prefix("messages_within_")?.strip_suffix("_ms")?.parse().ok();
-        let mut within: Vec<(u64, u64)> = after
-            .keys()
-            .filter_map(|name| Some((bound(name)?, more(name))))
-            .collect();
-        within.sort_unstable();
+        let within = MESSAGE_LAGS.map(|(bound, name)| (bound, more(name))).to_vec();
         Self {
             applied: more("messages_applied"),
             refused: more("messages_refused"),

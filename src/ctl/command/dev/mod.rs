@@ -24,6 +24,7 @@ use crate::{dev, exit};
 use faults::{ChaosArgs, TimeArgs};
 use isx_client::{Client, ConnectOptions};
 use isx_protocol::ask;
+use isx_protocol::error::Code;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::lanes::LANES_MAX;
 use isx_protocol::request::Request;
@@ -530,13 +531,14 @@ async fn wait_until_serving(
         };
         let client = match connected {
             Ok(connected) => client.insert(connected),
-            Err(error) if Instant::now() > deadline => return Err(error),
+            Err(error) if Instant::now() > deadline || error.code == Some(Code::ProtocolVersion) => return Err(error),
             Err(_) => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
         let statuses = client.statuses().await;
+        crate::link::check_releases(&statuses)?;
         let map = client.cached_map();
         let replicas = statuses
             .iter()

@@ -25,6 +25,7 @@ use isx_protocol::id::{ClusterId, RequestId};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition, ListItem, Write};
 use isx_protocol::schema::document::Document;
+use isx_protocol::schema::rebuild::Renewal;
 use isx_protocol::schema::{Field, included, index};
 
 /// Verbs on indexes.
@@ -629,7 +630,7 @@ impl Work {
                 id: RequestId::random(),
                 condition: Condition::Always,
                 change: Change::Reindex {
-                    field: index::parts(&self.name).map_or("", |(_, field)| field).to_owned(),
+                    field: Renewal::Entries(index::parts(&self.name).map_or("", |(_, field)| field).to_owned()),
                     indexed: self.field.is_some(),
                     stale: stale.clone(),
                 },

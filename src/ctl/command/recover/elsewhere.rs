@@ -64,9 +64,13 @@ pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, al
         Err(error) if error.exit == exit::NOT_FOUND => Vec::new(),
         repository => repository?.ids().await?,
     };
-    let begun = target.restore.as_ref().map(|restore| restore.backup.as_str());
+    let begun = target
+        .restore
+        .as_ref()
+        .filter(|restore| !restore.backup.is_standby)
+        .map(|restore| restore.backup.id.as_str());
     manifest.id = final_id(&manifest.id, begun, &known);
-    restore::check(&link, &target, &manifest.id).await?;
+    restore::check(&link, &target, &manifest).await?;
     if !allow_gaps {
         refuse_gap(env, &plan)?;
     }
@@ -115,6 +119,7 @@ fn manifest(survivors: &[Salvage], backup: Option<&Manifest>, plan: &Plan<'_>) -
         ));
     };
     Ok(Manifest {
+        is_for_standby: false,
         format: FULL_BACKUP_FORMAT,
         id: new_id(
             cut_ms + 1,

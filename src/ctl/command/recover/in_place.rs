@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use isx_protocol::id::NodeId;
 use isx_protocol::key::KeyRange;
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::recovery::{Overview, RecoveryState, RecoveryStep, view_id};
 use isx_state::backup::audit::{Audit, Finding};
 use isx_state::backup::in_place::{self, Loss, raise_counters};
@@ -249,7 +248,7 @@ impl<'a> Damaged<'a> {
     fn replacement_steps(&self) -> Vec<String> {
         let hosts = self.overview.nodes.iter().filter(|node| node.id.lane() == 0);
         let (lost, left): (Vec<_>, Vec<_>) = hosts.partition(|node| self.named.contains(&node.id));
-        let has_signer = left.iter().any(|node| node.signs && node.store_id != GIVEN_UP_STORE);
+        let has_signer = left.iter().any(|node| node.signs && !node.is_given_up());
         let signer = (!has_signer && !lost.is_empty()).then(|| {
             "give a remaining node the CA key, so that new nodes can join: isxctl health SIGNERS_FEW".to_owned()
         });

@@ -6,7 +6,6 @@ use isx_protocol::backup::RestorePhase;
 use isx_protocol::error::Code;
 use isx_protocol::shard_map::{Membership, restored_copies};
 use isx_state::backup::Survey;
-use isx_state::backup::follow::standby;
 use isx_state::backup::manifest::{Manifest, Shard};
 use isx_state::backup::restore::{self, Restore};
 
@@ -27,7 +26,7 @@ pub(super) async fn run(
     (repository, manifest): (&Repository, &Manifest),
     is_plan: bool,
 ) -> Ended {
-    let earlier = restore::check(link, target, &manifest.id)
+    let earlier = restore::check(link, target, manifest)
         .await
         .map_err(|error| match error.code {
             Code::UnsafeOp => CtlError::new(
@@ -147,7 +146,7 @@ fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String
         .as_ref()
         .filter(|other| other.phase != RestorePhase::Done)
     {
-        notes.push(match other.backup.starts_with(standby::ID_PREFIX) {
+        notes.push(match other.backup.is_standby {
             true => "this cluster stops being a standby, and its data is discarded".to_owned(),
             false => format!("the unfinished restore of backup {} is discarded", other.backup),
         });

@@ -191,34 +191,34 @@ pub(super) async fn for_cluster(
     // A repeated command continues its restore, or finds it done, even if newer backups or rounds have arrived.
     let ids = repository.ids().await?;
     let earlier = target.restore.as_ref().filter(|earlier| {
-        let point = Point::parse(&earlier.backup);
+        let point = Point::parse(&earlier.backup.id);
         let is_here = ids
             .iter()
-            .any(|id| id == point.as_ref().map_or(&*earlier.backup, Point::base));
+            .any(|id| id == point.as_ref().map_or(&*earlier.backup.id, Point::base));
         let is_unfinished = earlier.phase != RestorePhase::Done;
         let is_same = match args.at {
             None => is_unfinished,
             Some(At::Latest) => is_unfinished && point.is_some_and(|point| point.until_ms.is_none()),
             Some(at) => point.is_some_and(|point| point.until_ms == at.until_ms()),
         };
-        is_here && is_same
+        is_here && is_same && !earlier.backup.is_standby
     });
     // The same span ago is another time by now, so it is unclear whether the operator wants to continue.
     if let (None, Some(At::Ago(_)), Some(unfinished)) = (earlier, args.at, &target.restore)
         && unfinished.phase != RestorePhase::Done
-        && let Some(time_ms) = Point::parse(&unfinished.backup).and_then(|point| point.until_ms)
+        && let Some(time_ms) = Point::parse(&unfinished.backup.id).and_then(|point| point.until_ms)
     {
         let text = format!(
             "a restore to {} is unfinished: continue it, or start over with a full time in place of the span",
             timestamp(time_ms)
         );
-        let next = env.again(&["--at="], &["--backup", &unfinished.backup]);
+        let next = env.again(&["--at="], &["--backup", &unfinished.backup.id]);
         return Err(CtlError::new(exit::CONFLICT, text).next(next));
     }
     let id = args
         .backup
         .as_deref()
-        .or(earlier.map(|earlier| earlier.backup.as_str()));
+        .or(earlier.map(|earlier| earlier.backup.id.as_str()));
     let is_other = |source: &str| args.cluster.as_ref().map_or(source != cluster, |named| named == source);
     let point = match (id.map(Point::parse), args.at) {
         (Some(Some(point)), _) => point,

@@ -21,7 +21,6 @@ use isx_protocol::ask::{self, Ask};
 use isx_protocol::error::Code;
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::schema::diff::Change;
-use isx_protocol::schema::rebuild::describe;
 use isx_protocol::schema::validate::tell;
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::shard_map::usual_copies;
@@ -202,7 +201,7 @@ pub(super) async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
         env.say("in effect on all shards");
     }
     for name in building {
-        env.say(&format!("the cluster is still building {}", describe(&name)));
+        env.say(&format!("the cluster is still building {name}"));
     }
     for command in next {
         env.say(&format!("next   {command}"));

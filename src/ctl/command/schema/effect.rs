@@ -12,6 +12,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
 use isx_protocol::schema::bundle::SchemaRecord;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::schema::{Schema, index};
 
 /// Waits until all shards judge by the new schemas, or the time limit; gives the number of those that do not.
@@ -57,7 +58,7 @@ pub(crate) async fn all_judge_by_it(client: &Client, service: &str, limit: Durat
 /// Tells the directory that an index lacks no entity, where that is news.
 pub(crate) async fn note_built(client: &Client, index: &str) -> Result<(), CtlError> {
     if client.is_unbuilt(index).await? {
-        let (index, id) = (index.to_owned(), RequestId::random());
+        let (index, id) = (Derived::Index(index.to_owned()), RequestId::random());
         let order = Order::IndexBuilt { index };
         client
             .request(Request::Order {
@@ -79,7 +80,7 @@ pub(crate) async fn note_empty_indexes(client: &Client, text: &str) -> Result<()
 }
 
 /// Waits for the cluster to rebuild the indexes and aggregates of a service. Returns the rebuilds that outlast the limit.
-pub(crate) async fn until_rebuilt(client: &Client, service: &str, limit: Duration) -> Result<Vec<String>, CtlError> {
+pub(crate) async fn until_rebuilt(client: &Client, service: &str, limit: Duration) -> Result<Vec<Derived>, CtlError> {
     let deadline = Instant::now() + limit;
     loop {
         let state = client.index_state(service).await?;
@@ -100,11 +101,7 @@ async fn all_see_it_built(client: &Client, service: &str) -> bool {
     {
         let answer = tokio::time::timeout(isx_client::SILENT_AFTER, client.ask(node.id, ask::map())).await;
         if let Ok(Ok(map)) = answer
-            && map
-                .policy
-                .unbuilt
-                .iter()
-                .any(|name| index::parts(name).is_some_and(|(of, _)| of == service))
+            && map.policy.unbuilt.iter().any(|derived| derived.owner() == service)
         {
             return false;
         }
@@ -135,7 +132,7 @@ pub(super) async fn left_to_do(
     let state = client.index_state(&after.service).await?;
     let missing: Vec<&String> = new
         .iter()
-        .filter(|name| state.unbuilt.contains(name) || !old.contains(*name))
+        .filter(|name| state.unbuilt.contains(&Derived::Index((*name).clone())) || !old.contains(*name))
         .collect();
     let is_built = !missing.is_empty() && in_effect && client.list(&query).await?.items.is_empty();
     for name in missing {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use isx_protocol::backup::RestoreState;
 use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::standby::{StandbyState, StandbyStep};
-use isx_state::backup::follow::standby::{self, ID_PREFIX, Standby};
+use isx_state::backup::follow::standby::{self, Standby};
 use isx_state::backup::{Survey, survey};
 
 use crate::backup::{Chain, Link, Repository, invalid};
@@ -145,7 +145,7 @@ impl<'a> Feed<'a> {
                 .first_pending;
             (first, Standby::at_cut(restore, state, own.catalog))
         } else {
-            let id = restore.backup.trim_start_matches(ID_PREFIX);
+            let id = &restore.backup.id;
             let lacks_base = || invalid(format!("{} does not have this standby's base {id}", repository.name));
             let anchor = repository.anchor(id).await?.ok_or_else(lacks_base)?.anchor;
             let base = repository.manifest(id).await?;

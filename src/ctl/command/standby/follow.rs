@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::error::Code;
-use isx_state::backup::follow::standby::{self, ID_PREFIX};
+use isx_state::backup::follow::standby::{self};
 use isx_state::backup::{Survey, restore};
 
 use super::feed::{Feed, POLL_EVERY, chain_of, look_up, newer_full_backup};
@@ -115,7 +115,9 @@ impl Follower<'_> {
             .restore
             .as_ref()
             .filter(|restore| restore.phase == RestorePhase::Loading);
-        let begun = unfinished.and_then(|restore| restore.backup.strip_prefix(ID_PREFIX));
+        let begun = unfinished
+            .filter(|restore| restore.backup.is_standby)
+            .map(|restore| &restore.backup.id);
         if let Some(id) = begun
             && self.repository.anchor(id).await?.is_some()
         {
@@ -139,7 +141,7 @@ impl Follower<'_> {
                 "a cluster cannot be its own standby: use the context of a new, empty cluster",
             ));
         }
-        match restore::check(self.link, own, &format!("{ID_PREFIX}{}", base.id)).await {
+        match restore::check(self.link, own, &standby::to_load(&base)).await {
             Ok(None) => {}
             Ok(Some(_)) => return Err(refused("this standby has been promoted")),
             Err(error) if error.code == Code::UnsafeOp => return Err(refused(&error.text)),
@@ -181,7 +183,7 @@ impl Follower<'_> {
                 ended => return ended,
             };
             let later = self.base_after(&chain, missing, has_ms).await?;
-            let Some(id) = later.filter(|id| id.as_str() > loaded.trim_start_matches(ID_PREFIX)) else {
+            let Some(id) = later.filter(|id| *id > loaded.id) else {
                 return Err(invalid(format!(
                     "{}; the standby is unchanged, and needs a newer full backup of its source",
                     gap.message

@@ -12,7 +12,6 @@ use isx_client::Client;
 use isx_protocol::ask;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::NodeId;
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::Membership;
@@ -64,7 +63,7 @@ pub(crate) async fn join_line(
     let mut nodes = client.cached_map().nodes;
     // One that joins has never been heard where it says that it is.
     nodes.retain(|node| matches!(node.membership, Membership::Active | Membership::Leaving));
-    nodes.retain(|node| Some(node.id) != replaces && node.store_id != GIVEN_UP_STORE);
+    nodes.retain(|node| Some(node.id) != replaces && !node.is_given_up());
     // Those with the authority's key first: the others can only name them.
     nodes.sort_by_key(|node| !node.signs);
     let line = JoinLine {

@@ -17,6 +17,7 @@ use isx_protocol::id::{DIRECTORY_SHARD, NodeId, OpId, ShardId};
 use isx_protocol::lanes::LaneState;
 use isx_protocol::op::{Intent, OpState, OpView};
 use isx_protocol::quota::QuotaStatus;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::Membership;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
@@ -590,8 +591,8 @@ impl<'a> Finder<'a> {
     }
 
     /// The cause of look-ups by an index that miss entities.
-    fn unbuilt(&self, index: &str) -> Cause {
-        if let Some((parent, child)) = isx_protocol::schema::rebuild::linked_services(index) {
+    fn unbuilt(&self, derived: &Derived) -> Cause {
+        if let Derived::Links { parent, child } = derived {
             let cause = Cause::new(
                 "INDEX_UNBUILT",
                 parent,
@@ -601,7 +602,7 @@ impl<'a> Finder<'a> {
                 .until("the cluster has rebuilt them")
                 .next(command!("isxctl why {}", child));
         }
-        if let Some(service) = isx_protocol::schema::rebuild::timed_service(index) {
+        if let Derived::Timers(service) = derived {
             let cause = Cause::new(
                 "INDEX_UNBUILT",
                 service,
@@ -609,6 +610,7 @@ impl<'a> Finder<'a> {
             );
             return cause.until("the cluster has set them");
         }
+        let index = derived.target();
         let cause = Cause::new("INDEX_UNBUILT", index, "lacks the entities that are older than it");
         let mut applied = self
             .events
@@ -630,9 +632,7 @@ impl<'a> Finder<'a> {
 
     pub(super) fn of_service(&mut self, name: &str) -> Chain {
         let cluster = self.cluster;
-        let is_own = |index: &&String| {
-            *index == name || isx_protocol::schema::index::parts(index).is_some_and(|(of, _)| of == name)
-        };
+        let is_own = |derived: &&Derived| derived.target() == name || derived.owner() == name;
         let mut causes: Vec<Cause> = cluster
             .policy
             .unbuilt

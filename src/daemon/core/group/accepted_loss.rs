@@ -4,7 +4,6 @@ use super::recovery::REPORTED_FOR;
 use crate::effect::Effects;
 use crate::turn::turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::message::Principal;
 use isx_protocol::shard_map::Membership;
 use isx_protocol::waits::some_of;
@@ -30,7 +29,7 @@ impl ShardGroup {
         let nodes = self.accepted_missing().into_iter().flat_map(|missing| &missing.nodes);
         nodes.filter_map(|&node| match self.cluster.map.nodes.get(&node) {
             Some(info) if info.membership == Membership::Gone => None,
-            info => Some((node, info.is_some_and(|info| info.store_id == GIVEN_UP_STORE))),
+            info => Some((node, info.is_some_and(|info| info.is_given_up()))),
         })
     }
 

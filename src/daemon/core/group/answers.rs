@@ -127,7 +127,7 @@ impl ShardGroup {
     /// Tells the directory what belongs in the audit trail.
     pub(crate) fn report_audit(&mut self, state: &mut dyn State, effects: &mut Effects) {
         let entries = self.requests.trail.report(&mut turn!(self, effects));
-        let Some(number) = entries.last().map(|last| last.number) else {
+        let Some(number) = entries.last().map(|last| last.number()) else {
             return;
         };
         let waiting = Waiting {

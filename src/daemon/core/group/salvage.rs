@@ -10,7 +10,6 @@ use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::recovery::{Salvage, Survivor};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
@@ -130,7 +129,7 @@ impl ShardGroup {
         let not_yet = |why: String| later(Code::NotCaughtUp, format!("{} {why}", step.node));
         let is_refused = |node: &NodeId| {
             let info = self.cluster.map.nodes.get(node);
-            info.is_some_and(|info| info.store_id == GIVEN_UP_STORE || info.membership == Membership::Gone)
+            info.is_some_and(|info| info.is_given_up() || info.membership == Membership::Gone)
         };
         if let Some(node) = step.refused.iter().find(|node| !is_refused(node)) {
             return Err(not_yet(format!("does not refuse {node} yet")));

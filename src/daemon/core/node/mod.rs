@@ -174,6 +174,7 @@ impl Node {
                 .requests
                 .trail
                 .note(&principal, call, about, error, &mut turn!(group, effects)),
+            Input::Finding { code, what } => group.requests.trail.note_finding(code, what, &turn!(group, effects)),
             Input::Hashed { shard, index, sum } => group.hashed(shard, index, sum, effects),
             Input::Damaged { shard, row } => group.row_damaged(shard, &row, effects),
             Input::StopAsked => {

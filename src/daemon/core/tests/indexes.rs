@@ -3,6 +3,7 @@ use super::*;
 use isx_protocol::codec::{self, FRAME_BYTES_MAX};
 use isx_protocol::operator::Order;
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord, SchemaText};
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::schema::{PARTS_MAX, index};
 use isx_protocol::shard_map::MAP_BASE_BYTES_MAX;
 use isx_state::directory::birth::NewService;
@@ -51,7 +52,7 @@ fn a_map_fits_a_frame_however_many_indexes_are_wanted() {
         let command = CatalogCommand {
             revision,
             records: services.iter().map(record).collect(),
-            indexes: services.iter().flat_map(fields).collect(),
+            indexes: services.iter().flat_map(fields).map(Into::into).collect(),
         };
         let before = directory.map.services.len();
         match directory.apply(&DirectoryCommand::Catalog(command), 0, &mut rows) {
@@ -100,16 +101,22 @@ fn an_index_is_unbuilt_until_somebody_says_otherwise() {
     };
     let unbuilt = |cluster: &mut Cluster| {
         cluster.run(100);
-        let lists = cluster
-            .nodes
-            .values()
-            .map(|(node, _)| node.group.cluster.map.policy.unbuilt.contains(INDEX));
+        let lists = cluster.nodes.values().map(|(node, _)| {
+            node.group
+                .cluster
+                .map
+                .policy
+                .unbuilt
+                .contains(&Derived::Index(INDEX.into()))
+        });
         let lists: Vec<bool> = lists.collect();
         assert!(lists.iter().all(|is| *is == lists[0]), "{lists:?}");
         lists[0]
     };
     let built = |cluster: &mut Cluster, id| {
-        let order = Order::IndexBuilt { index: INDEX.into() };
+        let order = Order::IndexBuilt {
+            index: Derived::Index(INDEX.into()),
+        };
         assert_eq!(
             cluster.ask(
                 2,
@@ -134,5 +141,8 @@ fn an_index_is_unbuilt_until_somebody_says_otherwise() {
     assert!(unbuilt(&mut cluster));
     let rows = &cluster.nodes[&NodeId(1)].1;
     let read = Directory::load(rows).expect("good rows");
-    assert!(read.map.policy.unbuilt.contains(INDEX), "it outlives a restart");
+    assert!(
+        read.map.policy.unbuilt.contains(&Derived::Index(INDEX.into())),
+        "it outlives a restart"
+    );
 }

@@ -15,7 +15,7 @@ use isx_protocol::inbox::{self, InboxQuery, InboxResponse, Origin};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, message_rest, row_key, work_key};
 use isx_protocol::request::{ChangeContent, ListContent};
 use isx_protocol::sample::names_of;
-use isx_protocol::schema::rebuild::{Cursor, Pass, RebuildStep, links_name};
+use isx_protocol::schema::rebuild::{Cursor, Derived, Pass, RebuildStep};
 use isx_protocol::tentative::LEDGER_ITEMS_MAX;
 use isx_state::budget::Budgeted;
 use isx_state::entity::document::head::Head;
@@ -310,7 +310,10 @@ fn questions(name: &str) -> Vec<Request> {
         })),
         "Rebuild" => Vec::from([Pass::Settle, Pass::Resend].map(|pass| {
             Request::Rebuild(Box::new(RebuildStep {
-                name: links_name("profile", "campaign"),
+                name: Derived::Links {
+                    parent: "profile".into(),
+                    child: "campaign".into(),
+                },
                 revision: 0,
                 cursor: Cursor {
                     pass,

@@ -1,5 +1,6 @@
 //! Derived data follows a schema change without an operator.
 use isx_protocol::request::ListContent;
+use isx_protocol::schema::rebuild::Derived;
 use serde_json::{Value, json};
 
 use super::queries::matching;
@@ -239,7 +240,11 @@ fn a_build_continues_through_a_split_a_merge_and_new_leaders() {
     freeze(&mut cluster, middle, 4_000);
     freeze(&mut cluster, last, 60_000);
     cluster.apply_schemas(&[&indexed("'integer'")]);
-    let checkpoint = |cluster: &Cluster| cluster.directory().rebuilds["campaign.by-v"].cursor.clone();
+    let checkpoint = |cluster: &Cluster| {
+        cluster.directory().rebuilds[&Derived::Index("campaign.by-v".into())]
+            .cursor
+            .clone()
+    };
     cluster.wait_for(|cluster| checkpoint(cluster).pass == Pass::Resend && checkpoint(cluster).row.ends_with(b"k140"));
     assert_eq!(cluster.entries("campaign.by-v").len(), 40);
 
@@ -339,7 +344,7 @@ fn a_timestamp_index_of_level_1_gains_instants_and_keeps_its_texts() {
     cluster.order(
         5,
         isx_protocol::operator::Order::IndexBuilt {
-            index: "campaign.by-v".into(),
+            index: Derived::Index("campaign.by-v".into()),
         },
     );
     assert_eq!(cluster.entries("campaign.by-v"), ["2026-03-01T10:00:00Z a"]);

@@ -10,10 +10,8 @@ use crate::shell::telemetry;
 use crate::shell::telemetry::host;
 use isx_core::input::Input;
 use isx_core::waits::Ages;
-use isx_protocol::events::FINDING;
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::{Inspected, NodeLoad, Topic};
-use isx_protocol::message::Principal;
 use isx_protocol::request::Response;
 use isx_protocol::units::span_text;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
@@ -65,22 +63,15 @@ impl Driver {
         let percent = |us: u64| (us * 100_000 / clock.now.since(then).0.max(1)).min(100) as u32;
         self.watched.load.core_percent = percent(cpu_us.saturating_sub(cpu_before));
         self.watched.load.disk_percent = percent(sync_us - sync_before);
-        for about in self.changed_findings(clock.now) {
-            let principal = Principal::isx();
-            self.step(
-                clock,
-                Input::Noted {
-                    principal,
-                    call: FINDING,
-                    about,
-                    error: None,
-                },
-            );
+        for (code, what) in self.changed_findings(clock.now) {
+            tracing::info!(event = "finding", "{code} {what}");
+            let code = code.to_string();
+            self.step(clock, Input::Finding { code, what });
         }
     }
 
     /// A line for each finding that has begun or ended. Shards with the same reason share one.
-    fn changed_findings(&mut self, now: Time) -> Vec<String> {
+    fn changed_findings(&mut self, now: Time) -> Vec<(WaitCode, String)> {
         use WaitCode::*;
         let (waits, is_first) = self.waits();
         let all_see_it = |code| matches!(code, NodeSilent | NodeRefused | NoQuorum | LeaderSilent | Election);
@@ -118,21 +109,15 @@ impl Driver {
             });
             if !of.is_empty() {
                 let lasted = span_text(now.since(since).as_millis().div_ceil(1_000) * 1_000);
-                lines.push(format!(
-                    "{code} ended after {lasted}: {}{}",
-                    some_of(of),
-                    observer(code)
-                ));
+                lines.push((code, format!("ended after {lasted}: {}{}", some_of(of), observer(code))));
             }
         }
         for (key @ (code, _), waits) in overdue {
             if !known.contains_key(&key) && (is_first || !all_see_it(code)) {
                 let of: Vec<Object> = waits.iter().map(|wait| wait.of.clone()).collect();
-                lines.push(format!(
-                    "{code} began: {} {}{}",
-                    some_of(&of),
-                    code.what(),
-                    observer(code)
+                lines.push((
+                    code,
+                    format!("began: {} {}{}", some_of(&of), code.what(), observer(code)),
                 ));
                 known.insert(key, (now - Span::millis(waits[0].for_ms), of));
             }

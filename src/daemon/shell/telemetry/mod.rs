@@ -20,7 +20,6 @@ use super::os::stderr;
 use crate::config::{LogFormat, log_filter};
 use crate::metrics::Histogram;
 use isx_core::event::Event;
-use isx_protocol::events::FINDING;
 use isx_protocol::inspection::LOG_KEPT_BYTES;
 
 macro_rules! counters {
@@ -245,7 +244,6 @@ pub(super) fn tell(event: &Event) {
         Event::Role { shard, term, role, .. } => {
             tracing::info!(event = "role", %shard, term, role, "{event}");
         }
-        Event::Audited(entry) if entry.call == FINDING => tracing::info!(event = "finding", "{}", entry.about),
         Event::Audited(entry) => {
             let from = entry.from.map(|from| from.to_string()).unwrap_or_default();
             let outcome = entry.to_string();

@@ -547,7 +547,7 @@ impl fmt::Display for Operation {
                     Change::Tentative(wanted) => write!(f, "{wanted:?} ({})", self.tag)?,
                     Change::Delete => write!(f, "delete ({})", self.tag)?,
                     Change::Commit(commit) => write!(f, "{commit:?} ({})", self.tag)?,
-                    Change::Reindex { field, .. } => write!(f, "reindex {field} ({})", self.tag)?,
+                    Change::Reindex { field, .. } => write!(f, "reindex {} ({})", field.encoded(), self.tag)?,
                     Change::Inbox(_) => write!(f, "inbox ({})", self.tag)?,
                     Change::Send { to, body } => write!(f, "send {} to {to:?} ({})", body.action(), self.tag)?,
                     Change::Activity { with, action, .. } => write!(f, "{action:?} with {with} ({})", self.tag)?,

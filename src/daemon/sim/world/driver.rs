@@ -433,7 +433,7 @@ fn kind_of(input: &Input) -> u64 {
         Input::PeerPersisted { peer, seq } => 15 | peer.0 << 8 | seq.0 << 16,
         Input::Hashed { shard, index, .. } => 12 | shard.0 << 8 | index << 16,
         Input::Damaged { shard, .. } => 13 | shard.0 << 8,
-        Input::Noted { .. } => 16,
+        Input::Noted { .. } | Input::Finding { .. } => 16,
         Input::PeerLevel { peer, level } => 17 | peer.0 << 8 | u64::from(*level) << 16,
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use isx_protocol::access_list::UserScope;
+use isx_protocol::backup::RestoreSource;
 use isx_protocol::backup::ShardState;
 use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::{KeyOrder, KeyRange, Position};
@@ -12,6 +13,7 @@ use isx_protocol::operator::{PlacementRule, RouterSettings};
 use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::bundle::SchemaRecord;
 use isx_protocol::schema::index;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ServiceInfo;
 use isx_protocol::token::{HttpToken, TokenHash};
@@ -30,6 +32,9 @@ pub struct Manifest {
     pub catalog: Catalog,
     /// In key order.
     pub shards: Vec<Shard>,
+    /// Set in memory, for a standby that loads it as its base.
+    #[serde(skip)]
+    pub is_for_standby: bool,
 }
 
 /// The part of the directory that a restore needs.
@@ -47,7 +52,7 @@ pub struct Catalog {
     /// The current schema of each service.
     pub schemas: Vec<SchemaRecord>,
     /// Indexes and links that were being built.
-    pub unbuilt: Vec<String>,
+    pub unbuilt: Vec<Derived>,
     /// All derived data needs to be checked, and stays in use meanwhile.
     pub recheck: bool,
     pub users: Vec<User>,
@@ -123,6 +128,14 @@ impl Shard {
 }
 
 impl Manifest {
+    /// What the directory records when it is restored.
+    pub fn source(&self) -> RestoreSource {
+        RestoreSource {
+            id: self.id.clone(),
+            is_standby: self.is_for_standby,
+        }
+    }
+
     /// Whether it was made from a base and the rounds of a continuous backup.
     pub fn is_cut(&self) -> bool {
         self.id.contains('.')

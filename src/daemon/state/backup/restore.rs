@@ -36,9 +36,13 @@ pub struct Restore<'a, C> {
 }
 
 /// Checks that the backup can be restored into this cluster. Returns the state of an earlier run for the same backup.
-pub async fn check(cluster: &impl Cluster, target: &Survey, backup: &str) -> Result<Option<RestoreState>, WireError> {
+pub async fn check(
+    cluster: &impl Cluster,
+    target: &Survey,
+    manifest: &Manifest,
+) -> Result<Option<RestoreState>, WireError> {
     match &target.restore {
-        Some(earlier) if earlier.backup == backup => Ok(Some(earlier.clone())),
+        Some(earlier) if earlier.backup == manifest.source() => Ok(Some(earlier.clone())),
         Some(other) if other.phase == RestorePhase::Loading => Ok(None),
         Some(other) if other.phase == RestorePhase::Opening => Err(WireError::new(
             Code::OpConflict,
@@ -163,7 +167,7 @@ async fn replace_services(
         }
         let age_s = target.wall_ms.saturating_sub(manifest.cut_ms) / 1_000;
         let begin = DirectoryStep::Begin {
-            backup: manifest.id.clone(),
+            backup: manifest.source(),
             services: target.catalog.services.iter().map(|service| service.number).collect(),
             epoch: manifest
                 .shards
@@ -193,7 +197,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
     /// Creates the backup's services and schemas, unless an earlier run has.
     pub async fn begin(cluster: &'a C, manifest: &'a Manifest) -> Result<Self, WireError> {
         let target = survey(cluster).await?;
-        let state = match check(cluster, &target, &manifest.id).await? {
+        let state = match check(cluster, &target, manifest).await? {
             Some(state) => state,
             None => replace_services(cluster, &target, manifest).await?,
         };
@@ -223,7 +227,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
             cluster,
             manifest,
             state: RestoreState {
-                backup: manifest.id.clone(),
+                backup: manifest.source(),
                 number,
                 phase: RestorePhase::Loading,
                 epoch: Epoch(0),

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use isx_protocol::access_list::key_id;
+use isx_protocol::backup::RestoreSource;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::generation;
 use isx_protocol::id::Epoch;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::SchemaRecord;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::{Dropped, MAP_PART_BYTES, ServiceInfo, restored_copies};
 use isx_protocol::standby::StandbyStep;
 
@@ -136,7 +138,7 @@ impl Directory {
         Ok(DirectoryCommand::Backup(step))
     }
 
-    pub(super) fn begin_rebuilds(&mut self, unbuilt: &[String], recheck: bool, state: &mut dyn State) {
+    pub(super) fn begin_rebuilds(&mut self, unbuilt: &[Derived], recheck: bool, state: &mut dyn State) {
         if recheck {
             self.begin_upgrade_rebuilds(state);
         }
@@ -236,7 +238,7 @@ impl Directory {
 
     fn begin_restore(
         &mut self,
-        backup: &str,
+        backup: &RestoreSource,
         services: &[u64],
         (epoch, generations): (Epoch, u64),
         state: &mut dyn State,
@@ -264,7 +266,7 @@ impl Directory {
             .map(|dropped| dropped.epoch)
             .fold(epoch, Epoch::max);
         self.backups.restore = Some(RestoreState {
-            backup: backup.to_owned(),
+            backup: backup.clone(),
             number,
             phase: RestorePhase::Loading,
             epoch: generation::later_epoch(epoch, generations.max(1)),

@@ -13,7 +13,6 @@ use crate::rows::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::key::{self, KeyOrder, KeyRange, Position};
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::partial_map::SETLESS_NODES_MAX;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{
@@ -43,17 +42,6 @@ impl NewService {
     pub fn size(&self) -> usize {
         let cuts: usize = self.cuts.iter().map(|cut| cut.0.len() + 4).sum();
         cuts + self.nodes.len() * 40 + 100
-    }
-
-    /// An index that begins anew in the service that it had.
-    pub(super) fn again(name: String, replicas: u32) -> Self {
-        let (cuts, nodes) = (Vec::new(), Vec::new());
-        Self {
-            name,
-            replicas,
-            cuts,
-            nodes,
-        }
     }
 
     /// One that is asked for: copies go where there are fewest, in as many zones as there are.
@@ -195,7 +183,7 @@ pub(crate) fn copies_by_node(map: &ShardMap, replicas: u32) -> CopiesByNode<'_> 
     let active = map
         .nodes
         .values()
-        .filter(|node| node.membership == Membership::Active && node.id.lane() == 0 && node.store_id != GIVEN_UP_STORE);
+        .filter(|node| node.membership == Membership::Active && node.id.lane() == 0 && !node.is_given_up());
     let needs_all = active.clone().filter(|node| node.stays()).count() < replicas as usize;
     active
         .filter(|node| needs_all || node.stays())

@@ -16,6 +16,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord, SchemaText};
 use isx_protocol::schema::check::{Schemas, check_all};
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::schema::{SCHEMA_BYTES_MAX, Schema};
 use isx_protocol::schema::{diff, index};
 use isx_protocol::shard_map::ShardMap;
@@ -33,8 +34,41 @@ pub struct CatalogCommand {
     pub revision: u64,
     /// The schemas, each with the version and the revision that it will have.
     pub records: Vec<SchemaRecord>,
-    /// Services of indexes that begin with them. One without nodes is there already, from an earlier schema.
-    pub indexes: Vec<NewService>,
+    /// What must be built for them.
+    pub indexes: Vec<Build>,
+}
+
+/// Derived data that new schemas need.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "NewService", into = "NewService")]
+pub enum Build {
+    /// An index that has no service yet.
+    NewIndex(NewService),
+    /// Data in a service that exists, and has this many replicas.
+    Again(Derived, u32),
+}
+
+impl From<NewService> for Build {
+    fn from(stored: NewService) -> Self {
+        match stored.nodes.is_empty() && stored.cuts.is_empty() {
+            true => Self::Again(stored.name.into(), stored.replicas),
+            false => Self::NewIndex(stored),
+        }
+    }
+}
+
+impl From<Build> for NewService {
+    fn from(build: Build) -> Self {
+        match build {
+            Build::NewIndex(service) => service,
+            Build::Again(derived, replicas) => Self {
+                name: derived.encoded(),
+                replicas,
+                cuts: Vec::new(),
+                nodes: Vec::new(),
+            },
+        }
+    }
 }
 
 /// Versions of schemas by service, oldest first.
@@ -49,7 +83,9 @@ impl CatalogCommand {
     /// About how long it is in an entry. Unit: bytes.
     pub fn size(&self) -> usize {
         let records = self.records.iter().map(|record| record.schema.text.len() + 200);
-        records.chain(self.indexes.iter().map(NewService::size)).sum()
+        records
+            .chain(self.indexes.iter().map(|build| NewService::from(build.clone()).size()))
+            .sum()
     }
 }
 
@@ -204,7 +240,7 @@ impl Directory {
 
     /// The indexes that begin: those whose service is not there yet, copied as often as what they are over, cut when they grow; and
     /// those that no schema has kept since an earlier one wanted them, or whose encoding changes. Outdated links are listed too.
-    fn draft_indexes(&self, command: &CatalogCommand, map: &ShardMap) -> Vec<NewService> {
+    fn draft_indexes(&self, command: &CatalogCommand, map: &ShardMap) -> Vec<Build> {
         let replicas_of = |record: &SchemaRecord| Some(self.map.services.get(&record.schema.service)?.replicas);
         let replicas = command.records.iter().filter_map(replicas_of).max().unwrap_or(1);
         let (mut wanted, mut copies_on) = (Vec::new(), copies_by_node(map, replicas));
@@ -216,24 +252,23 @@ impl Directory {
             let before = self.catalog.versions(service).last();
             let before = before.and_then(|record| record.schema.parse().ok());
             let links = isx_protocol::schema::rebuild::outdated_links(before.as_ref(), &schema);
-            wanted.extend(links.into_iter().map(|name| NewService::again(name, over.replicas)));
+            wanted.extend(links.into_iter().map(|links| Build::Again(links, over.replicas)));
             if !before.iter().flat_map(Schema::timers).eq(schema.timers()) {
-                let name = isx_protocol::schema::rebuild::timers_name(service);
-                wanted.push(NewService::again(name, over.replicas));
+                wanted.push(Build::Again(Derived::Timers(service.clone()), over.replicas));
             }
             for field in schema.indexes() {
                 let name = index::service_of(service, &field.name);
                 let was_kept = before.as_ref().and_then(|before| before.index(&field.name));
                 if self.map.services.contains_key(&name) {
                     if was_kept.is_none_or(|kept| kept.kind.encoding() != field.kind.encoding()) {
-                        wanted.push(NewService::again(name, over.replicas));
+                        wanted.push(Build::Again(Derived::Index(name), over.replicas));
                     }
                 } else {
                     // A schema is not refused for want of nodes: copies are added when there are some.
                     let mut copies = (1..=over.replicas).rev().filter(|copies| copies % 2 == 1);
                     wanted.extend(copies.find_map(|copies| {
                         let placed = NewService::place(map, name.clone(), copies, Vec::new(), &mut copies_on);
-                        placed.ok()
+                        placed.ok().map(Build::NewIndex)
                     }));
                 }
             }
@@ -276,13 +311,19 @@ impl Directory {
         for record in &news {
             self.store_schema(record, state);
         }
-        for index in &command.indexes {
-            if !self.map.services.contains_key(&index.name) && !index.nodes.is_empty() {
-                // A node that left meanwhile: the schema stands, and the next one that is applied finds the index missing.
-                let _ = self.create_service(index, state);
-            }
+        for build in &command.indexes {
+            let derived = match build {
+                Build::Again(derived, _) => derived.clone(),
+                Build::NewIndex(index) => {
+                    if !self.map.services.contains_key(&index.name) {
+                        // A node that left meanwhile: the schema stands, and the next one that is applied finds the index missing.
+                        let _ = self.create_service(index, state);
+                    }
+                    Derived::Index(index.name.clone())
+                }
+            };
             if self.entry_level.marks_unbuilt_indexes() {
-                self.index_begins(&index.name, state);
+                self.index_begins(&derived, state);
             }
         }
         self.changed(state);

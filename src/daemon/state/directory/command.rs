@@ -4,11 +4,12 @@ use serde::{Deserialize, Serialize};
 use super::birth::NewService;
 use super::catalog::CatalogCommand;
 use super::ledger::LedgerCommand;
-use isx_protocol::audit::{AUDIT_TEXT_MAX, AuditEntry};
+use isx_protocol::audit::{AUDIT_TEXT_MAX, Report};
 use isx_protocol::id::{Epoch, NodeId, OpId, ShardId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::op::NodeChange;
 use isx_protocol::operator::Order;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::{NodeInfo, ServiceInfo, ShardDescriptor, ShardSizes};
 use isx_protocol::token::TokenHash;
 
@@ -101,7 +102,7 @@ pub enum DirectoryCommand {
         sizes: ShardSizes,
     },
     /// Entries of nodes' audit trails.
-    Audit(Vec<AuditEntry>),
+    Audit(Vec<Report>),
     /// A host asks for an id.
     Join {
         /// The host; its id is 0.
@@ -128,7 +129,7 @@ pub enum DirectoryCommand {
     /// A checkpoint of a rebuild, or its end.
     Rebuilt {
         /// What is rebuilt.
-        name: String,
+        name: Derived,
         /// A later rebuild of this name is not meant.
         number: u64,
         /// Where to continue, or `None` at the end.

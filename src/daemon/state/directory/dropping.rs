@@ -23,6 +23,7 @@ use isx_protocol::key::Position;
 use isx_protocol::op::OpState;
 use isx_protocol::operator::ShardMarks;
 use isx_protocol::request::Response;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::{Dropped, ServiceInfo, ShardDescriptor};
 
 /// The epoch that the directory has for shards that are closed for this drop. Its own descriptor never comes so far, and is
@@ -150,7 +151,7 @@ impl Directory {
         put(state, b'd', name.as_bytes(), &(name, dropped));
         remove(state, b'v', name.as_bytes());
         self.map.services.remove(name);
-        self.index_is_complete(name, state);
+        self.index_is_complete(&Derived::Index(name.to_owned()), state);
         self.set_retention(name, None, state);
         let (service, bytes) = (name.to_owned(), None);
         self.set_quota(&isx_protocol::quota::QuotaChange::Bytes { service, bytes }, state);

@@ -23,7 +23,7 @@ impl Directory {
     pub fn can_give_up(&self, nodes: &[NodeId]) -> bool {
         let stays = |node: NodeId| {
             let info = self.map.nodes.get(&node);
-            !nodes.contains(&node) && info.is_some_and(|info| info.store_id != GIVEN_UP_STORE)
+            !nodes.contains(&node) && info.is_some_and(|info| !info.is_given_up())
         };
         self.map.shards().all(|shard| has_majority(shard, stays))
     }
@@ -39,7 +39,7 @@ impl Directory {
     pub(super) fn refuse(&mut self, nodes: &[NodeId], command: &str, state: &mut dyn State) -> bool {
         let named = self
             .members()
-            .filter(|info| nodes.contains(&info.id) && info.store_id != GIVEN_UP_STORE);
+            .filter(|info| nodes.contains(&info.id) && !info.is_given_up());
         let named = Vec::from_iter(named.cloned());
         for info in &named {
             let what = format!("{} was given up by `{command}`, and is refused", info.name);

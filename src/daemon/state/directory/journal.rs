@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::rows::{put, remove};
 use crate::rows::State;
-use isx_protocol::audit::{AuditEntry, Outcome};
+use isx_protocol::audit::{AuditEntry, FindingChange, Outcome};
 use isx_protocol::codec;
 use isx_protocol::events::{ClusterEvent, EVENTS_TOLD_MAX, EventFilter, EventKind};
 use isx_protocol::op::Op;
@@ -36,10 +36,8 @@ impl Journal {
     }
 
     /// A node reports that a finding began or ended. Its text begins with the code.
-    pub(super) fn note_finding(&mut self, entry: &AuditEntry, level: ApplyLevel, state: &mut dyn State) {
-        let entry = entry.clone().bounded();
-        let (code, what) = entry.about.split_once(' ').unwrap_or(("", &entry.about));
-        let event = ClusterEvent::new(entry.wall_ms, EventKind::Finding, code, what);
+    pub(super) fn note_finding(&mut self, entry: &FindingChange, level: ApplyLevel, state: &mut dyn State) {
+        let event = ClusterEvent::new(entry.wall_ms, EventKind::Finding, &entry.code, &entry.what);
         self.note((entry.wall_ms, entry.node.0, entry.number), event, level, state);
     }
 

@@ -5,7 +5,6 @@ use isx_protocol::codec;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::key::Position;
 use isx_protocol::lanes::LANES_MAX;
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::op::TaskStep;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{MAP_BASE_BYTES_MAX, Membership, NodeInfo};
@@ -25,7 +24,7 @@ impl Directory {
         let (mut changes, mut numbers) = (Vec::new(), Vec::new());
         for lane in self.lanes_of(host.id) {
             numbers.push(lane.id.lane());
-            let is_wanted = lane.id.lane() < count && !lost.contains(&lane.id) && lane.store_id != GIVEN_UP_STORE;
+            let is_wanted = lane.id.lane() < count && !lost.contains(&lane.id) && !lane.is_given_up();
             let membership = match lane.membership {
                 Membership::Leaving if is_wanted && lane.store_id == 0 => Membership::Joining,
                 Membership::Leaving if is_wanted => Membership::Active,

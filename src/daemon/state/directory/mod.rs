@@ -55,14 +55,16 @@ use crate::rows::{State, StateError};
 use crate::sketch::Sketch;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::audit::AUDIT_REPORT_MAX;
+use isx_protocol::audit::Report;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::events::{ClusterEvent, EventKind, FINDING};
+use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::op::{NodeChange, OP_BYTES_MAX};
 use isx_protocol::operator::Order;
 use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::Response;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::ShardSizes;
 use isx_protocol::shard_map::{MAP_BASE_BYTES_MAX, MapView, SCHEMAS_BYTES_MAX, ShardMap};
 use isx_protocol::text;
@@ -107,14 +109,14 @@ pub struct Directory {
     /// The bearer tokens that the latest restore has taken from its source.
     restored_tokens: Vec<TokenHash>,
     /// The rebuilds that the latest recovery in place has begun, except those of data from level 1.
-    rechecks: Vec<String>,
+    rechecks: Vec<Derived>,
     pub access: AccessList,
     pub retention: isx_protocol::reclaim::Retention,
     pub quotas: isx_protocol::quota::Quotas,
     replacements: replacements::Replacements,
     requests: requests::Requests,
     /// The derived data that is being rebuilt, by name.
-    pub rebuilds: BTreeMap<String, rebuilds::Rebuild>,
+    pub rebuilds: BTreeMap<Derived, rebuilds::Rebuild>,
     changes: changes::Changes,
     /// The wall clock of the entry that is being applied. Unit: ms since 1970.
     wall_ms: u64,
@@ -275,7 +277,7 @@ impl Directory {
         let is_there = |new: &NewService| self.map.services.contains_key(&new.name);
         // Its name is also among those of indexes that are not built.
         let added_by = |new: &NewService| 2 * new.name.len() + if is_there(new) { 4 } else { SERVICE_BYTES + 4 };
-        let added: usize = indexes.iter().map(added_by).sum();
+        let added: usize = indexes.iter().map(|build| added_by(&build.clone().into())).sum();
         if added == 0 {
             return None;
         }
@@ -413,9 +415,9 @@ impl Directory {
             DirectoryCommand::Order { order, by } => self.obey(order, by, state),
             DirectoryCommand::Audit(entries) => {
                 for entry in entries.iter().take(AUDIT_REPORT_MAX) {
-                    match entry.call == FINDING {
-                        true => self.journal.note_finding(entry, self.entry_level, state),
-                        false => self.audit.add(std::slice::from_ref(entry), state),
+                    match entry {
+                        Report::Finding(change) => self.journal.note_finding(change, self.entry_level, state),
+                        Report::Audit(entry) => self.audit.add(std::slice::from_ref(entry), state),
                     }
                 }
                 Response::Asked

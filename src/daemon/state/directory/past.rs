@@ -6,7 +6,7 @@ use super::ledger::{Ledger, LedgerCommand};
 use super::rows::{put, remove};
 use crate::rows::State;
 use isx_protocol::about::about;
-use isx_protocol::audit::{AuditEntry, Outcome};
+use isx_protocol::audit::{Outcome, Report};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId, ShardId};
@@ -289,7 +289,8 @@ fn of_op(op: &Op, event: ShardEvent) -> ShardEvent {
 
 /// What an entry of the audit trail asked of a shard's leader; nothing where it was refused. Operations and marks are known without
 /// the trail.
-fn asked_of_shard(entry: &AuditEntry) -> Option<ShardEvent> {
+fn asked_of_shard(report: &Report) -> Option<ShardEvent> {
+    let Report::Audit(entry) = report else { return None };
     let (kind, what) = match entry.call.as_str() {
         "HoldShard" => (ShardEventKind::Freeze, "freeze or thaw"),
         "TransferLeader" => (ShardEventKind::Lead, "move the lead of"),

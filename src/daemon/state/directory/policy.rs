@@ -8,6 +8,7 @@ use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::op::Scope;
 use isx_protocol::operator::{MUTES_MAX, MarkChange, Mute, Order, Policy, SKIPS_MAX, ShardMarks, SkippedEntry, Told};
 use isx_protocol::request::Response;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
 
 /// Rules at most. Unit: rules.
@@ -166,17 +167,17 @@ impl Directory {
     }
 
     /// Notes that entities may be older than the index.
-    pub(super) fn index_begins(&mut self, index: &str, state: &mut dyn State) {
-        put(state, b'i', index.as_bytes(), &index);
-        self.map.policy.unbuilt.insert(index.to_owned());
+    pub(super) fn index_begins(&mut self, index: &Derived, state: &mut dyn State) {
+        put(state, b'i', index.encoded().as_bytes(), &index);
+        self.map.policy.unbuilt.insert(index.clone());
         self.begin_rebuild(index, false, state);
     }
 
     /// Notes that no entity lacks its entry, or that the index is gone. Says whether that is news.
-    pub(super) fn index_is_complete(&mut self, index: &str, state: &mut dyn State) -> bool {
+    pub(super) fn index_is_complete(&mut self, index: &Derived, state: &mut dyn State) -> bool {
         let is_news = self.map.policy.unbuilt.remove(index);
         if is_news {
-            remove(state, b'i', index.as_bytes());
+            remove(state, b'i', index.encoded().as_bytes());
         }
         is_news
     }

@@ -5,7 +5,7 @@ use super::Directory;
 use super::rows::{put, remove};
 use crate::rows::State;
 use isx_protocol::schema::index;
-use isx_protocol::schema::rebuild::{Cursor, IndexState, outdated_links};
+use isx_protocol::schema::rebuild::{Cursor, Derived, IndexState, outdated_links};
 
 pub(super) const TABLE: u8 = b'w';
 pub(super) const RECHECKS_TABLE: u8 = b'W';
@@ -21,15 +21,15 @@ pub struct Rebuild {
 
 impl Directory {
     /// The caller must raise the directory's version afterwards.
-    pub(super) fn begin_rebuild(&mut self, name: &str, is_upgrade: bool, state: &mut dyn State) {
+    pub(super) fn begin_rebuild(&mut self, name: &Derived, is_upgrade: bool, state: &mut dyn State) {
         if self.apply_level().rebuilds_derived_data() {
             let rebuild = Rebuild {
                 number: self.map.version,
                 cursor: Cursor::default(),
                 is_upgrade,
             };
-            put(state, TABLE, name.as_bytes(), &(name, &rebuild));
-            self.rebuilds.insert(name.to_owned(), rebuild);
+            put(state, TABLE, name.encoded().as_bytes(), &(name, &rebuild));
+            self.rebuilds.insert(name.clone(), rebuild);
         }
     }
 
@@ -40,7 +40,7 @@ impl Directory {
             names.extend(
                 schema
                     .indexes()
-                    .map(|field| index::service_of(&schema.service, &field.name)),
+                    .map(|field| Derived::Index(index::service_of(&schema.service, &field.name))),
             );
             names.extend(outdated_links(None, &schema));
         }
@@ -64,7 +64,7 @@ impl Directory {
     }
 
     /// The rebuilds of data that may be from level 1.
-    fn upgrades(&self) -> impl Iterator<Item = &String> {
+    fn upgrades(&self) -> impl Iterator<Item = &Derived> {
         let checks = self.rebuilds.iter().filter(|(_, rebuild)| rebuild.is_upgrade);
         checks
             .map(|(name, _)| name)
@@ -72,23 +72,29 @@ impl Directory {
     }
 
     /// Records a checkpoint, or without a cursor the end.
-    pub(super) fn advance_rebuild(&mut self, name: &str, number: u64, cursor: Option<&Cursor>, state: &mut dyn State) {
+    pub(super) fn advance_rebuild(
+        &mut self,
+        name: &Derived,
+        number: u64,
+        cursor: Option<&Cursor>,
+        state: &mut dyn State,
+    ) {
         let Some(rebuild) = self.rebuilds.get_mut(name).filter(|rebuild| rebuild.number == number) else {
             return;
         };
         if let Some(cursor) = cursor {
             rebuild.cursor = cursor.clone();
-            return put(state, TABLE, name.as_bytes(), &(name, &*rebuild));
+            return put(state, TABLE, name.encoded().as_bytes(), &(name, &*rebuild));
         }
         self.rebuilds.remove(name);
-        remove(state, TABLE, name.as_bytes());
+        remove(state, TABLE, name.encoded().as_bytes());
         if self.index_is_complete(name, state) {
             self.changed(state);
         }
     }
 
     pub fn index_state(&self, service: &str) -> IndexState {
-        let is_own = |name: &&String| index::parts(name).is_some_and(|(of, _)| of == service);
+        let is_own = |derived: &&Derived| derived.owner() == service;
         let mut state = IndexState::default();
         state.schema = self.map.schemas.get(service).cloned();
         state.level = self.level();

@@ -20,6 +20,7 @@ use isx_protocol::inbox::{DATA_BYTES_MAX, InboxWrite};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, Position, RowKind, row_key};
 use isx_protocol::request::{Change, Condition, DOCUMENT_BYTES_MAX, STALE_ENTRIES_MAX, Write};
 use isx_protocol::schema::bundle::Ruleset;
+use isx_protocol::schema::rebuild::Renewal;
 use isx_protocol::schema::{Schema, Versioned, index};
 use isx_protocol::tentative::Tentative;
 
@@ -252,7 +253,7 @@ pub fn worst() -> Vec<(&'static str, usize, Change)> {
             "an index anew",
             0,
             Change::Reindex {
-                field: "indexed".to_owned(),
+                field: Renewal::Entries("indexed".to_owned()),
                 indexed: true,
                 stale: (0..STALE_ENTRIES_MAX)
                     .map(|nth| index::entry_key(&format!("{nth:0>100}"), "w"))

@@ -15,6 +15,7 @@ refuses_old_peer() {
     restart stop n1 n2; restart new n1 n2
     await "grep -m1 '$NODE_STEP' c/n3/log"
     isxctl campaign put c-1 --data '{"name":"spring"}' --timeout 60s
+    for command in health 'upgrade plan' 'dev up'; do is_told "$NODE_STEP" isxctl $command; done
     restart new n3; await serving
 }
 

@@ -7,7 +7,7 @@ use isx_protocol::inbox::InboxResponse;
 use isx_protocol::key::Position;
 use isx_protocol::operator::Told;
 use isx_protocol::request::{NodeStatus, Response};
-use isx_protocol::schema::{index, rebuild};
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::{MapView, ShardDescriptor};
 use isx_protocol::waits::Object;
 
@@ -83,11 +83,7 @@ fn redact_map(scope: &UserScope, map: &mut MapView) {
     map.dropped.retain(|(service, _)| scope.overlaps(service));
     map.schemas.retain(|schema| scope.overlaps(&schema.service));
     let all = std::mem::take(&mut map.policy);
-    let is_own = |name: &String| {
-        rebuild::linked_services(name)
-            .or(index::parts(name))
-            .is_some_and(|(service, _)| scope.overlaps(service))
-    };
+    let is_own = |derived: &Derived| scope.overlaps(derived.owner());
     map.policy.router = all.router;
     map.policy.unbuilt = all.unbuilt.into_iter().filter(is_own).collect();
 }

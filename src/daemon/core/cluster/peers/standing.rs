@@ -25,7 +25,7 @@ use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::hello::NodeHello;
 use isx_protocol::id::NodeId;
-use isx_protocol::member::{GIVEN_UP_STORE, given_up};
+use isx_protocol::member::given_up;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor, ShardMap};
 use isx_state::local::local_row;
 use isx_state::rows::{State, StateError};
@@ -198,7 +198,7 @@ fn judge(hello: &NodeHello, known: Option<&Standing>, told: Option<&NodeInfo>) -
         );
         Err(WireError::new(Code::OtherLife, text))
     };
-    if told.is_some_and(|told| told.store_id == GIVEN_UP_STORE) {
+    if told.is_some_and(|told| told.is_given_up()) {
         return Err(given_up(node));
     }
     let known = known.filter(|known| known.store_id != 0);

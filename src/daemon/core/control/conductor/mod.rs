@@ -22,6 +22,7 @@ use isx_protocol::key::Position;
 use isx_protocol::message::{Load, Report, ShardLoad};
 use isx_protocol::op::{Op, OpBlocker, TaskStep};
 use isx_protocol::request::{Request, Response};
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::directory::DirectoryCommand;
 use isx_state::time::{Span, Time};
@@ -96,7 +97,7 @@ pub(crate) struct Conductor {
     stands_still: bool,
     /// One of them is an empty page of a rebuild. The next page need not wait for a round.
     has_empty_page: bool,
-    rebuilds: BTreeMap<String, rebuilding::Run>,
+    rebuilds: BTreeMap<Derived, rebuilding::Run>,
     /// What last went wrong with a shard's task.
     trouble: BTreeMap<ShardId, Trouble>,
     /// Since when this node leads the directory.

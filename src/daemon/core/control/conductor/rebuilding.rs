@@ -10,9 +10,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use isx_protocol::schema::bundle::Bundle;
 use isx_protocol::schema::index;
-use isx_protocol::schema::rebuild::{
-    Cursor, LINKS, Pass, RebuildStep, RebuildTask, TaskKind, linked_services, source_and_target,
-};
+use isx_protocol::schema::rebuild::{Cursor, Derived, Pass, RebuildStep, RebuildTask, Renewal, TaskKind};
 use isx_state::directory::{Directory, DirectoryCommand};
 use isx_state::time::{Span, Time};
 
@@ -109,12 +107,12 @@ impl Conductor {
 
 impl Run {
     /// Leaves out the services that were dropped, and an index that no schema declares any more.
-    fn plan(&mut self, name: &str, directory: &Directory) {
+    fn plan(&mut self, name: &Derived, directory: &Directory) {
         let revision = directory.catalog.revision();
         if self.planned_at.replace(revision) == Some(revision) {
             return;
         }
-        let (source, target) = source_and_target(name);
+        let (source, target) = (name.source(), name.target());
         let schemas = &directory.map.schemas;
         let schema = schemas.get(source).and_then(|text| text.parse().ok());
         let is_declared = schema.is_some_and(|schema| match index::parts(target) {
@@ -132,7 +130,7 @@ impl Run {
     }
 
     /// Returns the tasks of each request to send. Between pages it proposes a checkpoint or the end.
-    fn next_batches(&mut self, name: &str, writes: usize, see: &Seen<'_>, out: &mut Asks) -> Vec<Vec<RebuildTask>> {
+    fn next_batches(&mut self, name: &Derived, writes: usize, see: &Seen<'_>, out: &mut Asks) -> Vec<Vec<RebuildTask>> {
         self.queue
             .retain(|task| self.revisions.contains_key(task.entity.parts().0));
         if self.queue.is_empty() {
@@ -142,7 +140,7 @@ impl Run {
             if self.cursor.is_none() || see.now() >= self.next_checkpoint {
                 self.next_checkpoint = see.now() + CHECKPOINT_EVERY;
                 out.propose(DirectoryCommand::Rebuilt {
-                    name: name.to_owned(),
+                    name: name.clone(),
                     number: self.number,
                     cursor: self.cursor.clone(),
                 });
@@ -182,9 +180,9 @@ impl Run {
         });
     }
 
-    fn step(&self, name: &str, tasks: &[RebuildTask]) -> RebuildStep {
+    fn step(&self, name: &Derived, tasks: &[RebuildTask]) -> RebuildStep {
         let mut step = RebuildStep {
-            name: name.to_owned(),
+            name: name.clone(),
             revision: 0,
             cursor: self.cursor.clone().unwrap_or_default(),
             tasks: tasks.to_vec(),
@@ -193,14 +191,15 @@ impl Run {
         step
     }
 
-    fn request(&self, name: &str, tasks: &[RebuildTask], id: RequestId) -> Request {
+    fn request(&self, name: &Derived, tasks: &[RebuildTask], id: RequestId) -> Request {
         let Some(task) = tasks.first().filter(|task| !is_read(task)) else {
             return Request::Rebuild(Box::new(self.step(name, tasks)));
         };
-        let field = match linked_services(name) {
-            Some(_) if task.kind == TaskKind::Unlink => LINKS.to_owned(),
-            Some((parent, _)) => format!("{LINKS}{parent}"),
-            None => index::parts(name).unwrap_or_default().1.to_owned(),
+        let field = match name {
+            Derived::Links { .. } if task.kind == TaskKind::Unlink => Renewal::Children,
+            Derived::Links { parent, .. } => Renewal::Parent(parent.clone()),
+            Derived::Timers(_) => Renewal::Timers,
+            Derived::Index(name) => Renewal::Entries(index::parts(name).unwrap_or_default().1.to_owned()),
         };
         let stale = Vec::from_iter((task.kind != TaskKind::Resend).then(|| task.other.clone()));
         let (service, key) = task.entity.parts();

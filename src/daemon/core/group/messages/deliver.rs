@@ -5,6 +5,7 @@ use crate::turn::Turn;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::Position;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::request::MESSAGE_LAGS;
 use isx_state::entity::messages::message::{PairNews, ParkNews};
 use isx_state::entity::messages::{inbox, index_updates};
 use isx_state::rows::{State, StateError};
@@ -85,7 +86,7 @@ pub(crate) fn count(all: &[(&Parcel, inbox::Delivered)], replica: &Replica, inde
         applied += delivered.applied.end - delivered.applied.start;
         refused += delivered.refused.len() as u64;
         for &lag_ms in &delivered.lags_ms {
-            let bound = LAGS.iter().find(|(bound_ms, _)| lag_ms <= *bound_ms);
+            let bound = MESSAGE_LAGS.iter().find(|(bound_ms, _)| lag_ms <= *bound_ms);
             turn.counters.add(bound.map_or(LAG_BEYOND, |(_, name)| name), 1);
         }
     }
@@ -137,18 +138,4 @@ fn tell_delivered(at: (ShardId, u64), parcel: &Parcel, delivered: &inbox::Delive
     }
 }
 
-/// Counters of messages by how long they were on their way, each without those before it. Unit: ms.
-const LAGS: [(u64, &str); 11] = [
-    (2, "messages_within_2_ms"),
-    (5, "messages_within_5_ms"),
-    (10, "messages_within_10_ms"),
-    (20, "messages_within_20_ms"),
-    (50, "messages_within_50_ms"),
-    (100, "messages_within_100_ms"),
-    (200, "messages_within_200_ms"),
-    (500, "messages_within_500_ms"),
-    (1_000, "messages_within_1000_ms"),
-    (2_000, "messages_within_2000_ms"),
-    (5_000, "messages_within_5000_ms"),
-];
 const LAG_BEYOND: &str = "messages_later";

@@ -8,7 +8,7 @@ use crate::turn::Turn;
 use crate::waiting::Waiter;
 use isx_protocol::about::about;
 use isx_protocol::audit::DELETES;
-use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, Repeated};
+use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, FindingChange, Repeated, Report};
 use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::Code;
 use isx_protocol::message::{Principal, Role};
@@ -29,7 +29,7 @@ const REPEATS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct Trail {
     open: BTreeMap<(SessionId, u64), AuditEntry>,
-    pending: VecDeque<AuditEntry>,
+    pending: VecDeque<Report>,
     repeats: BTreeMap<Repeated, Repeats>,
     /// Entries that were not kept for a report, and not told as such yet.
     unreported: u64,
@@ -143,7 +143,7 @@ impl Trail {
     }
 
     /// What is to be reported to the directory now; what it has taken in is forgotten here.
-    pub(crate) fn report(&mut self, turn: &mut Turn) -> Vec<AuditEntry> {
+    pub(crate) fn report(&mut self, turn: &mut Turn) -> Vec<Report> {
         if !std::mem::take(&mut self.is_due) {
             return Vec::new();
         }
@@ -158,7 +158,7 @@ impl Trail {
     /// The directory has answered a report that ended with this entry.
     pub(crate) fn reported(&mut self, number: u64, response: &Response) {
         if !matches!(response, Response::Error(_)) {
-            self.pending.retain(|entry| entry.number > number);
+            self.pending.retain(|entry| entry.number() > number);
         }
     }
 
@@ -182,14 +182,32 @@ impl Trail {
     }
 
     fn record(&mut self, mut entry: AuditEntry, turn: &mut Turn) {
-        self.numbered += 1;
-        entry.number = self.numbered;
+        entry.number = self.make_room();
+        self.pending.push_back(Report::Audit(entry.clone()));
+        turn.tell(Event::Audited(Box::new(entry)));
+    }
+
+    /// `Input::Finding`.
+    pub(crate) fn note_finding(&mut self, code: String, what: String, turn: &Turn) {
+        let change = FindingChange {
+            wall_ms: turn.clock.wall_ms,
+            node: turn.config.node,
+            number: self.make_room(),
+            code,
+            what,
+        };
+        // Every replica must apply what it would decode.
+        self.pending.push_back(AuditEntry::from(Report::Finding(change)).into());
+    }
+
+    /// Returns the number of the next report.
+    fn make_room(&mut self) -> u64 {
         if self.pending.len() >= PENDING_MAX {
             self.pending.pop_front();
             self.unreported += 1;
         }
-        self.pending.push_back(entry.clone());
-        turn.tell(Event::Audited(Box::new(entry)));
+        self.numbered += 1;
+        self.numbered
     }
 
     /// Tells how often refusals came again in the minute that is over.

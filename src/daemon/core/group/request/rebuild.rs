@@ -11,9 +11,7 @@ use isx_protocol::key::{
     Position, RowKind, check_entity_key, check_key, split_partner_rest, split_row_key, work_start,
 };
 use isx_protocol::request::Response;
-use isx_protocol::schema::rebuild::{
-    Pass, RebuildStep, RebuildTask, TASKS_MAX, TaskKind, source_and_target, timed_service,
-};
+use isx_protocol::schema::rebuild::{Derived, Pass, RebuildStep, RebuildTask, TASKS_MAX, TaskKind};
 use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::text::RESUME_BYTES_MAX;
 use isx_state::entity::document::packing;
@@ -45,7 +43,7 @@ struct Survey<'s> {
 impl Reader<'_> {
     pub(super) fn rebuild(&self, step: &RebuildStep) -> Result<Response, StateError> {
         let shard = self.replica.shard.id;
-        let sets_timers = timed_service(&step.name).is_some();
+        let sets_timers = matches!(step.name, Derived::Timers(_));
         if !self.replica.has_served_level() || self.replica.schema.revision < step.revision {
             let text = format!("{shard} does not have the newest schema yet");
             return Ok(Response::Error(WireError::new(Code::SchemaBehind, text)));
@@ -55,7 +53,7 @@ impl Reader<'_> {
             return Ok(Response::Error(WireError::new(Code::Busy, text)));
         }
         let rules = judge_to_read(self.replica, self.config.tells_messages)?;
-        let (source, target) = source_and_target(&step.name);
+        let (source, target) = (step.name.source(), step.name.target());
         let mut survey = Survey {
             reader: self,
             schema: rules.ruleset().map(|rules| &*rules.own.schema),

@@ -8,7 +8,6 @@ use crate::command::Command;
 use crate::directory::DirectoryCommand;
 use crate::founding::{ServiceConfig, first_shards};
 use isx_protocol::audit::AuditEntry;
-use isx_protocol::events::FINDING;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::level;
 use isx_protocol::message::Role;
@@ -63,18 +62,21 @@ pub(super) fn map() -> Vec<Case> {
     let leader =
         |term, node| Command::Directory(DirectoryCommand::LearnLeaders(vec![(ShardId(1), term, NodeId(node))]));
     let audit = |number, call: &str| {
-        Command::Directory(DirectoryCommand::Audit(vec![AuditEntry {
-            wall_ms: start.wall_ms,
-            node: NodeId(1),
-            number,
-            who: "admin".into(),
-            role: Role::Admin,
-            from: None,
-            call: call.into(),
-            about: "s-1".into(),
-            error: None,
-            times: 1,
-        }]))
+        Command::Directory(DirectoryCommand::Audit(vec![
+            AuditEntry {
+                wall_ms: start.wall_ms,
+                node: NodeId(1),
+                number,
+                who: "admin".into(),
+                role: Role::Admin,
+                from: None,
+                call: call.into(),
+                about: "s-1".into(),
+                error: None,
+                times: 1,
+            }
+            .into(),
+        ]))
     };
     vec![
         case("founding", &unfounded, found).after("a drop", drop_service),
@@ -97,6 +99,6 @@ pub(super) fn map() -> Vec<Case> {
             .superseded_by("a higher level", |r| r.run(raise_level(level::NEWEST)))
             .behind("a join", join),
         case("audit", &start, audit(1, "HoldShard")).after("a newer entry", |r| r.run(audit(2, "HoldShard"))),
-        case("finding", &start, audit(1, FINDING)).after("a newer entry", |r| r.run(audit(2, FINDING))),
+        case("finding", &start, audit(1, "Finding")).after("a newer entry", |r| r.run(audit(2, "Finding"))),
     ]
 }

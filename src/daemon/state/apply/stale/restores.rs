@@ -79,7 +79,7 @@ pub(super) fn step(step: DirectoryStep) -> Command {
 pub(super) fn begin_restore(replica: &Replica, backup: &str) -> Command {
     let services = replica.directory().map.services;
     step(DirectoryStep::Begin {
-        backup: backup.into(),
+        backup: backup.to_owned().into(),
         services: services.values().map(|service| service.number).collect(),
         epoch: Epoch(1),
         generations: 1,

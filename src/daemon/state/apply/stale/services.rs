@@ -15,6 +15,7 @@ use isx_protocol::operator::Order;
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::schema::index;
 use isx_protocol::schema::rebuild::Cursor;
+use isx_protocol::schema::rebuild::Derived;
 use isx_protocol::shard_map::{Sealed, ServiceInfo};
 
 pub(super) fn new_service() -> NewService {
@@ -130,7 +131,7 @@ fn set_schema(replica: &Replica, text: &str) -> Command {
 }
 
 pub(super) fn schemas() -> Vec<Case> {
-    let (start, name) = (cluster(), index::service_of("shop", "tag"));
+    let (start, name) = (cluster(), Derived::Index(index::service_of("shop", "tag")));
     let building = start.with(set_schema(&start, SCHEMA));
     let rebuilt = |row: Option<&'static str>| {
         Command::Directory(DirectoryCommand::Rebuilt {

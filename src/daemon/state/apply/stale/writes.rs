@@ -12,6 +12,7 @@ use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::request::{Change, Condition};
 use isx_protocol::schema::index;
+use isx_protocol::schema::rebuild::Renewal;
 use isx_protocol::tentative::Tentative;
 use isx_protocol::trace::TraceParent;
 
@@ -81,7 +82,7 @@ pub(super) fn documents() -> Vec<Case> {
         ends_ms: start.wall_ms + 1_000,
     };
     let reindex = Change::Reindex {
-        field: "tag".into(),
+        field: Renewal::Entries("tag".into()),
         indexed: true,
         stale: vec![index::entry_key("old", "x")],
     };

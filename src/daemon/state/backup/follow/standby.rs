@@ -22,8 +22,6 @@ use isx_protocol::request::Request;
 use isx_protocol::schema::bundle::Bundle;
 use isx_protocol::standby::{CutPart, SourceService, StandbyState, StandbyStep};
 
-/// Begins the id of a standby's restore, before that of its base.
-pub const ID_PREFIX: &str = "standby:";
 /// The source can drop and create a service this often before its versions reach those that the promoted standby issues.
 const SPARE_GENERATIONS: u64 = 256;
 const PARTS_AT_ONCE: usize = 16;
@@ -68,7 +66,7 @@ fn services(catalog: &Catalog) -> Vec<SourceService> {
 /// The base as a standby restores it. Rebuilds wait for the promotion.
 pub fn to_load(base: &Manifest) -> Manifest {
     let mut manifest = base.clone();
-    manifest.id.insert_str(0, ID_PREFIX);
+    manifest.is_for_standby = true;
     (manifest.catalog.unbuilt, manifest.catalog.recheck) = (Vec::new(), false);
     for shard in &mut manifest.shards {
         shard.epoch = generation::later_epoch(shard.epoch, SPARE_GENERATIONS);
@@ -78,7 +76,7 @@ pub fn to_load(base: &Manifest) -> Manifest {
 
 /// Makes the cluster a standby, once it has loaded every record of the base.
 pub async fn attach(cluster: &impl Cluster, base: &Manifest, anchor: Anchor) -> Result<(), WireError> {
-    let is_own = |restore: &RestoreState| restore.backup.strip_prefix(ID_PREFIX) == Some(&base.id);
+    let is_own = |restore: &RestoreState| restore.backup.is_standby && restore.backup.id == base.id;
     let restore = survey(cluster).await?.restore.filter(is_own);
     let restore = restore.ok_or_else(|| WireError::new(Code::OpConflict, "another restore has replaced this one"))?;
     let attach = StandbyStep::Attach {

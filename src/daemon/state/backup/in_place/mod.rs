@@ -11,7 +11,6 @@ use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::generation::{self, RECOVERIES_MAX, after_recovery};
 use isx_protocol::id::{Epoch, NodeId, RequestId, ShardId};
 use isx_protocol::key::KeyRange;
-use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::recovery::{self, Overview, RecoveryStep, Survivor};
 use isx_protocol::request::{Change, Condition, Request, Write};
 use isx_protocol::schema::index;
@@ -74,7 +73,7 @@ fn is_named(node: &NodeInfo, named: &[NodeId]) -> bool {
 /// Whether an earlier run has replaced the shards that needed these nodes, and has not opened all new ones.
 pub fn is_unfinished(overview: &Overview, named: &[NodeId]) -> bool {
     let mut named = overview.nodes.iter().filter(|node| is_named(node, named));
-    overview.latest.is_loading && named.all(|node| node.store_id == GIVEN_UP_STORE)
+    overview.latest.is_loading && named.all(|node| node.is_given_up())
 }
 
 fn refused<T>(text: String) -> Result<T, WireError> {
@@ -97,7 +96,7 @@ impl Loss {
                 "a cluster can be recovered in place {RECOVERIES_MAX} times; recover it into a new cluster"
             ));
         }
-        let is_lost = |node: &&NodeInfo| is_named(node, named) || node.store_id == GIVEN_UP_STORE;
+        let is_lost = |node: &&NodeInfo| is_named(node, named) || node.is_given_up();
         let lost = Vec::from_iter(overview.nodes.iter().filter(is_lost).map(|node| node.id));
         // A node that has never started has no replicas.
         let live = overview

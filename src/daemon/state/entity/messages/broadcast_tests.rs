@@ -75,13 +75,15 @@ fn act(step: u64, choice: u8, key: &str, rules: &Newest, rows: &mut Rows, delta:
         6 => Change::Delete,
         7..12 => {
             let body = match choice {
-                7 => Body::Leave { relation },
+                7 => Body::Leave {
+                    relation: Some(relation),
+                },
                 8 => Body::Call {
                     action: "refused".into(),
                     params: patch,
                 },
                 _ => Body::Attach {
-                    relation,
+                    relation: Some(relation),
                     values: Vec::new(),
                 },
             };

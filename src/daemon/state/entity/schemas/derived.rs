@@ -1,7 +1,7 @@
 //! Applies `Change::Reindex`: an entity sends again what others derive from its document, and withdraws what is outdated.
 use std::collections::BTreeSet;
 
-use super::schema::{RELINK, unlink};
+use super::schema::unlink;
 use crate::entity::timers::schedule;
 use crate::entity::write::draft::{Draft, Stop};
 use crate::entity::write::effects::Rules;
@@ -11,7 +11,7 @@ use isx_protocol::key::{Position, check_entity_key};
 use isx_protocol::released::ApplyLevel;
 use isx_protocol::schema::bundle::Ruleset;
 use isx_protocol::schema::column::instant_entry_of;
-use isx_protocol::schema::rebuild::{LINKS, TIMERS};
+use isx_protocol::schema::rebuild::Renewal;
 use isx_protocol::schema::{Document, Schema, included, index};
 
 /// The keys in `target` that an entity maintains: its entries in an index, or its parent in a service.
@@ -34,20 +34,22 @@ pub fn keys(schema: &Schema, target: &str, key: &str, document: &[u8], level: Ap
 /// `indexed` says whether the caller's schema has the index. A shard whose schema disagrees refuses the write.
 pub(crate) fn resend(
     rules: &dyn Rules,
-    field: &str,
+    renewal: &Renewal,
     indexed: bool,
     stale: &[String],
     updated_ms: u64,
     draft: &mut Draft<'_>,
 ) -> Result<(), Stop> {
-    if field == TIMERS && rules.level().has_lasting_timers() {
-        return schedule::renew(rules, draft);
-    }
     let rebuilds = rules.level().rebuilds_derived_data();
-    if let (true, Some(parent), Some(ruleset)) = (rebuilds, field.strip_prefix(LINKS), rules.ruleset()) {
-        return relink(ruleset, parent, stale, draft);
+    match (renewal, rules.ruleset().filter(|_| rebuilds)) {
+        (Renewal::Timers, _) if rules.level().has_lasting_timers() => return schedule::renew(rules, draft),
+        // Level 2 has no such timers, and takes their stored form for a parent.
+        (Renewal::Timers, Some(ruleset)) => return relink(ruleset, &renewal.encoded()[1..], stale, draft),
+        (Renewal::Parent(service), Some(ruleset)) => return relink(ruleset, service, stale, draft),
+        (Renewal::Children, Some(ruleset)) => return unlink_undeclared(&ruleset.own.schema, stale, draft),
+        _ => {}
     }
-    let position = draft.position;
+    let (position, field) = (draft.position, &renewal.encoded());
     let (service, key) = (position.parts().0, position.parts().1.unwrap_or_default());
     let schema = rules.ruleset().map(|rules| &rules.own.schema);
     let schema = schema.filter(|schema| schema.index(field).is_some());
@@ -86,14 +88,15 @@ pub(crate) fn resend(
     Ok(())
 }
 
+fn unlink_undeclared(schema: &Schema, stale: &[String], draft: &mut Draft<'_>) -> Result<(), Stop> {
+    let children = stale.iter().filter_map(|child| child.split_once(' '));
+    children
+        .filter(|(relation, _)| schema.child_relation(relation).is_none())
+        .try_for_each(|(relation, key)| unlink(relation, key, draft))
+}
+
 fn relink(rules: &Ruleset, service: &str, stale: &[String], draft: &mut Draft<'_>) -> Result<(), Stop> {
     let schema = &rules.own.schema;
-    if service.is_empty() {
-        let children = stale.iter().filter_map(|child| child.split_once(' '));
-        return children
-            .filter(|(relation, _)| schema.child_relation(relation).is_none())
-            .try_for_each(|(relation, key)| unlink(relation, key, draft));
-    }
     let Some(parent) = schema.parent_field(service).and(rules.related.get(service)) else {
         let text = format!("the schema of {} has no parent in `{service}`", schema.service);
         return draft.refuse(Code::SchemaBehind, text);
@@ -101,11 +104,10 @@ fn relink(rules: &Ruleset, service: &str, stale: &[String], draft: &mut Draft<'_
     let json = draft.before.cloned().unwrap_or_default();
     let own = keys(schema, service, "", &json, draft.level);
     for key in stale.iter().filter(|&key| !own.contains(key)) {
-        let relation = RELINK.to_owned();
-        draft.send(Position::new(service, key), Body::Leave { relation });
+        draft.send(Position::new(service, key), Body::Leave { relation: None });
     }
     if let (Some(key), Ok(document)) = (own.first(), Document::parse(&json)) {
-        let (relation, values) = (RELINK.to_owned(), parent.feeds(&schema.service, &document));
+        let (relation, values) = (None, parent.feeds(&schema.service, &document));
         draft.send(Position::new(service, key), Body::Attach { relation, values });
     }
     Ok(())

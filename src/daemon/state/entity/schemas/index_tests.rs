@@ -11,6 +11,7 @@ use isx_protocol::request::Change;
 use isx_protocol::schema::bundle::{Bundle, Ruleset, SchemaText};
 use isx_protocol::schema::document::Document;
 use isx_protocol::schema::index;
+use isx_protocol::schema::rebuild::Renewal;
 
 /// Entries that are there, and entries that should be.
 fn compare(world: &World, service: &str, field: &str) -> (BTreeSet<String>, BTreeSet<String>) {
@@ -47,7 +48,7 @@ fn is_exact(world: &World) -> Result<usize, String> {
 
 fn reindex(field: &str, indexed: bool, stale: &[&str]) -> Change {
     Change::Reindex {
-        field: field.to_owned(),
+        field: Renewal::Entries(field.to_owned()),
         indexed,
         stale: stale.iter().map(|&entry| entry.to_owned()).collect(),
     }

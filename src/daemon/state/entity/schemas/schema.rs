@@ -34,9 +34,6 @@ use isx_protocol::schema::document::Document;
 use isx_protocol::schema::validate::{Violation, tell};
 use isx_protocol::schema::{ChangeKind, ChildRelation, SENDS_MAX};
 
-/// The relation that a rebuild names in its messages; no other message can. Such a message changes no document and triggers nothing.
-pub(crate) const RELINK: &str = "";
-
 /// The rules of a service that has a schema.
 #[derive(Debug, Clone, Copy)]
 pub struct BySchema<'r>(pub &'r Ruleset);
@@ -115,7 +112,7 @@ impl Rules for BySchema<'_> {
             _ => ChangeKind::Patch,
         });
         match body {
-            Body::Attach { relation, values } => self.attach(from, values, relation == RELINK, draft),
+            Body::Attach { relation, values } => self.attach(from, values, relation.is_none(), draft),
             Body::Leave { .. } => self.leave(from, draft),
             Body::Refused { action, reason, .. } => self.refused(from, action, reason, draft),
             Body::Put { .. } | Body::Merge { .. } | Body::Delete | Body::Detach { .. } | Body::Call { .. } => {

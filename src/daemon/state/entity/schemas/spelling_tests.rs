@@ -3,6 +3,7 @@ use isx_protocol::activity::{ActivityAction, Body};
 use isx_protocol::key::Position;
 use isx_protocol::request::Change;
 use isx_protocol::sample::names_of;
+use isx_protocol::schema::rebuild::Renewal;
 use isx_protocol::tentative::Tentative;
 
 use super::schema_tests::World;
@@ -136,7 +137,7 @@ fn told() -> Vec<Told> {
         of(
             campaign,
             Change::Reindex {
-                field: "channel".to_owned(),
+                field: Renewal::Entries("channel".to_owned()),
                 indexed: true,
                 stale: Vec::new(),
             },

@@ -195,10 +195,12 @@ fn a_parcel_makes_no_more_than_its_bound() {
             params: object(),
         },
         Body::Attach {
-            relation: name.clone(),
+            relation: Some(name.clone()),
             values: vec![(name.clone(), 1); 64],
         },
-        Body::Leave { relation: name.clone() },
+        Body::Leave {
+            relation: Some(name.clone()),
+        },
         Body::Reserve {
             operation: 1,
             resource: name.clone(),
