@@ -88,6 +88,21 @@ impl Scene {
     }
 
     async fn dial(&self, name: &str, role: Role) -> Result<Line, Any> {
+        if let Ok(line) = Line::dial(self, name, role).await {
+            return Ok(line);
+        }
+        let order = isx::protocol::operator::Order::CreateUser {
+            name: name.into(),
+            role: Role::Writer,
+        };
+        let create = isx::protocol::request::Request::Order {
+            order,
+            id: isx::protocol::id::RequestId::random(),
+            dry_run: false,
+        };
+        Line::dial(self, "operator", Role::Admin).await?.ask(create).await?;
+        // The node gets the list of users with the directory's next report.
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         Line::dial(self, name, role).await
     }
 

@@ -1,5 +1,6 @@
 //! Listings, page by page, over as many shards as it takes.
 use super::{ClientError, unexpected};
+use isx_protocol::continuation;
 use isx_protocol::key::Position;
 use isx_protocol::listing::{ENTITY_CONTINUATION, Listing, bind, continuation_at, scope};
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Request, Response};
@@ -45,12 +46,7 @@ where
     F: Future<Output = Result<Response, ClientError>>,
 {
     let (prefix, from, to) = (&*query.prefix, &*query.from, query.to.as_deref());
-    let listing = Listing::of(
-        &query.service,
-        (prefix, from, to),
-        query.resume.as_deref(),
-        CONTINUATION,
-    );
+    let listing = Listing::of(&query.service, (prefix, from, to), opened(&query.resume)?, CONTINUATION);
     let mut listing = listing.ok_or_else(|| ClientError::Continuation(query.resume.clone().unwrap_or_default()))?;
     let mut page = ListPage::default();
     let mut room = match query.limit {
@@ -73,8 +69,14 @@ where
     }
     page.next = listing
         .continuation(CONTINUATION)
-        .map(|token| bind(token, &scope(prefix, from, to)));
+        .map(|token| continuation::seal(&bind(token, &scope(prefix, from, to))));
     Ok(page)
+}
+
+/// A continuation without its checksum.
+pub(crate) fn opened(resume: &Option<String>) -> Result<Option<&str>, ClientError> {
+    let open = |text| continuation::open(text).ok_or_else(|| ClientError::Continuation(text.to_owned()));
+    resume.as_deref().map(open).transpose()
 }
 
 /// Begins the continuation of an ordered service.

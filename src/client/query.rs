@@ -23,7 +23,13 @@ impl Client {
     /// `Refused` with [`Code::BadRequest`] if the query is invalid or no index serves it. If its index is still being built, the
     /// error also has a `retry_after_ms`.
     pub async fn query(&self, query: &Query) -> Result<QueryPage, ClientError> {
-        query::run(&mut Connections(self), query).await.map_err(client_error)
+        let mut opened = query.clone();
+        opened.resume = crate::list::opened(&query.resume)?.map(str::to_owned);
+        let mut page = query::run(&mut Connections(self), &opened)
+            .await
+            .map_err(client_error)?;
+        page.next = page.next.as_deref().map(isx_protocol::continuation::seal);
+        Ok(page)
     }
 
     /// Checks a query without running it, and names the index that it would read, if any.

@@ -348,14 +348,10 @@ impl From<ClientError> for CtlError {
                 let frozen = message
                     .split_once("has frozen ")
                     .and_then(|(_, rest)| rest.split(' ').next());
-                let (next, caution) = match frozen.filter(|_| code == Some(Code::ShardHeld)) {
-                    Some(shard) => (
-                        command!("isxctl shard thaw {}", shard),
-                        "; do not thaw it if a standby was promoted",
-                    ),
-                    None => ("isxctl status".to_owned(), ""),
+                let next = match frozen.filter(|_| code == Some(Code::ShardHeld)) {
+                    Some(shard) => command!("isxctl shard thaw {}", shard),
+                    None => "isxctl status".to_owned(),
                 };
-                let message = message + caution;
                 Self {
                     code,
                     ..Self::new(exit, message)

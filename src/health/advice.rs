@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub const CODES: [(&str, &str); 68] = [
+pub const CODES: [(&str, &str); 69] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -92,6 +92,12 @@ pub const CODES: [(&str, &str); 68] = [
          repeat the command that started it: it continues where it stopped.",
     ),
     (
+        "CLUSTER_RETIRED",
+        "A standby was promoted in this cluster's place, so this cluster serves nothing. Send applications to the successor, and stop \
+         these nodes. If the successor will not take over, stop its nodes. `isxctl standby abort SUCCESSOR --from DEST` then lets this \
+         cluster serve again, without the successor's writes.",
+    ),
+    (
         "BACKUP_OVERDUE",
         "The last complete backup is older than its `--max-age`, which is 26 hours by default, or the cluster is that old and has no \
          backup. Check the timer that takes backups, and the log of its service. The next backup clears this finding. For a cluster \
@@ -99,9 +105,9 @@ pub const CODES: [(&str, &str); 68] = [
     ),
     (
         "BACKUP_FAILED",
-        "The latest `backup create`, or the latest `backup verify` or `backup prune` at the destination of the last backup, has failed. \
-         The finding quotes the error. Correct its cause and run the same command again: its success clears the finding. So does \
-         `isxctl backup set --max-age off`.",
+        "The latest `backup create`, `backup verify` or `backup prune` at one of the destinations has failed. \
+         The finding quotes the error. Correct its cause and run the same command again: its success clears the finding. If you no longer use \
+         that destination, run `isxctl backup forget DEST`.",
     ),
     (
         "BACKUP_BEHIND",

@@ -128,8 +128,8 @@ codes! {
     NodePending = 1012, Retry, ThisAttempt, "the node waits to be let in" => "the node is awaiting approval",
         "The join token requires an operator's approval, and the host has no certificate until then. Run `isxctl node approve` or `isxctl node reject`. After approval, `isxd join` continues automatically.";
     /// Frozen by an operator.
-    ShardHeld = 1013, Retry, ThisAttempt, "an operator has frozen the shard",
-        "`isxctl shard freeze` blocks writes for a set time; reads continue. `isxctl shard show` shows when the freeze expires, and `isxctl shard thaw` lifts it immediately.";
+    ShardHeld = 1013, Retry, ThisAttempt, "an operator has frozen the shard" => "the shard is frozen, or its cluster is not serving",
+        "`isxctl shard freeze` blocks writes for a set time; reads continue. `isxctl shard show` shows when the freeze expires, and `isxctl shard thaw` lifts it immediately. A standby, a retired cluster and a cluster that is being restored give this code for reads too; `isxctl health` says which it is.";
     /// Proposed and not heard of again in time.
     OutcomeUnknown = 1101, Unknown, None, "the outcome of the write is not known" => "write outcome unknown",
         "The write was proposed to the shard's log, but no result arrived in time. It may be committed now, later or never. Retry with the same request id to get the result, or look it up with `isxctl request show`.";

@@ -25,6 +25,8 @@ use self::access::principal;
 #[doc(hidden)]
 pub use self::access::trust;
 pub use self::access::{about, audit, list as access_list, token, user};
+#[doc(hidden)]
+pub use self::cluster::edit;
 pub use self::cluster::{extension, faults, level, member, op, operator, quota, settings, shard_clock, shard_map};
 #[doc(hidden)]
 pub use self::cluster::{lanes, partial_map, routes};
@@ -33,10 +35,11 @@ use self::cluster::{policy, shard};
 #[doc(hidden)]
 pub use self::encoding::raft_codec;
 pub use self::encoding::{codec, decode, form, sample, text, walk};
-#[doc(hidden)]
 pub use self::entity::grammar;
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
-pub use self::entity::{commit, generation, history, outcome, path, predicate, reclaim, reservation, timer};
+pub use self::entity::{
+    commit, continuation, erasure, generation, history, outcome, path, predicate, reclaim, reservation, timer,
+};
 use self::entity::{scan, write};
 #[doc(hidden)]
 pub use self::monitoring::observation;

@@ -140,6 +140,22 @@ rules! {
     4 => {
         /// The directory applies each request of an operator once.
         remembers_operator_requests,
+        /// The access list names the users, so that nodes refuse the certificates of all others.
+        lists_users,
+        /// The removal of a user ends the tokens that it created, except those that act for another user.
+        ends_created_tokens,
+        /// An erasure reaches every copy of an entity's data, and the directory records it.
+        erases_copies,
+        /// The directory records each destination of backups, and the clusters that it was restored from.
+        identifies_destinations,
+        /// A promotion closes the shards of its source.
+        retires_shards,
+        /// An index over one field has an entry for an entity that lacks the field.
+        indexes_missing_fields,
+        /// A shard holds actions and cascades while a rebuild links the children of a new relation.
+        holds_broadcasts,
+        /// A shard without changes has a place of its own, which tells its readers from those that have read nothing.
+        has_empty_place,
     }
 }
 

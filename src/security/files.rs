@@ -21,15 +21,7 @@ pub struct Draft {
 
 /// Reads a certificate, a key or another file of credentials, without a byte order mark.
 pub fn read_credentials(path: impl AsRef<Path>) -> io::Result<String> {
-    const BYTES_MAX: u64 = 4 << 20;
-    let mut file = io::Read::take(File::open(path)?, BYTES_MAX + 1);
-    match io::read_to_string(&mut file) {
-        _ if file.limit() == 0 => Err(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            "it is larger than the limit of 4 MiB",
-        )),
-        text => Ok(text?.trim_start_matches('\u{feff}').to_owned()),
-    }
+    isx_text::read_all(File::open(path)?, 4 << 20)
 }
 
 impl Draft {

@@ -5,6 +5,12 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The starts of facts that no longer hold on purpose. The changelog has the upgrade step of each.
+const BREAKS: [&str; 1] = [
+    // The entity has messages in its inbox, so the erasure is refused.
+    "45 DELETE /v1/desk/d-2/history ",
+];
+
 pub struct Release(PathBuf);
 
 impl Release {
@@ -71,7 +77,7 @@ impl Release {
     pub fn check_by(&self, file: &str, current: &[String], pinned: fn(&str) -> String) {
         let known: BTreeSet<String> = current.iter().map(|fact| pinned(fact)).collect();
         let mut lost = self.lines(file);
-        lost.retain(|fact| !known.contains(&pinned(fact)));
+        lost.retain(|fact| !known.contains(&pinned(fact)) && !BREAKS.iter().any(|start| fact.starts_with(start)));
         let show = |fact: &String| {
             let shared = |other: &&String| other.bytes().zip(fact.bytes()).take_while(|(a, b)| a == b).count();
             let closest = current.iter().max_by_key(shared).map_or("", String::as_str);

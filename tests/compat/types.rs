@@ -42,7 +42,7 @@ fn roots() -> Vec<Root> {
         Root::of::<operator::ShardMarks>("ShardMarks"),
         Root::of::<operator::Mute>("Mute"),
         Root::of::<isx_protocol::user::User>("User"),
-        Root::of::<access_list::AccessList>("AccessList"),
+        Root::of::<AccessRow>("AccessList"),
         Root::of::<reclaim::Retention>("Retention"),
         Root::of::<quota::Quotas>("Quotas"),
         Root::of::<journal::Follower>("Follower"),
@@ -97,4 +97,21 @@ fn record() {
     release.record("types.txt", &stored);
     release.record("wire.txt", &sent);
     encodings::record(&release);
+}
+
+/// What `AccessList::to_row` stores.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct AccessRow {
+    version: u64,
+    removed: std::collections::BTreeSet<String>,
+    revoked: std::collections::BTreeSet<String>,
+    scopes: std::collections::BTreeMap<String, access_list::UserScope>,
+}
+
+#[test]
+fn the_row_of_the_access_list_has_the_pinned_form() {
+    let mut sampler = isx_protocol::sample::Sampler::new(1);
+    sampler.items = 2;
+    let row = isx_protocol::codec::encode(&sampler.value::<AccessRow>().unwrap());
+    assert_eq!(access_list::AccessList::from_row(&row).unwrap().to_row(), row);
 }

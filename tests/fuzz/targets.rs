@@ -262,6 +262,7 @@ fn apply(bytes: &[u8]) {
             wall_ms: 1_000 + round,
             shard_time_ms: 1_000 + round,
             change_at: round,
+            is_relinking: false,
         };
         let _ = machine::apply(
             write,

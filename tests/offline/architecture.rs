@@ -37,7 +37,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: "src/security",
-        uses: &["isx-protocol", "isx-durable"],
+        uses: &["isx-protocol", "isx-durable", "isx-text"],
         never: &["tokio", "redb"],
     },
     Layer {
@@ -368,6 +368,10 @@ const NEVER: &[(&str, &str)] = &[
         "daemon/shell/driver/surroundings.rs",
         "refuses to skip time, which is not remembered",
     ),
+    (
+        "cluster/access/redact.rs",
+        "changes only the text of the entity's own refusal",
+    ),
     ("daemon/http/inbox.rs", "reports an outcome from the entity's log"),
     ("daemon/http/problem.rs", "gives each code its status"),
     ("daemon/shell/gateway/caller.rs", "judges the length of a body alone"),
@@ -428,7 +432,7 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
     for of in ["ctl", "client", "typed", "daemon/state/backup"] {
         sources(&src.join(of), &mut files);
     }
-    files.push(src.join("protocol/rpc/ask.rs"));
+    files.extend(["protocol/rpc/ask.rs", "protocol/cluster/edit.rs"].map(|file| src.join(file)));
     let texts: Vec<String> = files
         .iter()
         .map(|path| std::fs::read_to_string(path).expect("readable"))

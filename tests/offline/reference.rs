@@ -24,7 +24,7 @@ fn the_page_of_row_kinds_is_the_table_in_the_code() {
         This page is generated from `src/daemon/state/row_kinds.rs`. The owner is the folder of that crate whose code writes the rows.\n\
         A transient row is gone once all messages, inboxes and timers have been handled. A backup has the directory's contents in its\n\
         manifest.\n\n\
-        | byte | kind | owner | in a backup | blocks `service drop` | transient |\n|---|---|---|---|---|---|\n",
+        | byte | kind | owner | in a backup | blocks `service drop` | transient | on erase |\n|---|---|---|---|---|---|---|\n",
     );
     for &kind in row_kinds::ALL {
         let Description {
@@ -32,6 +32,7 @@ fn the_page_of_row_kinds_is_the_table_in_the_code() {
             backup,
             blocks_drop,
             lifetime,
+            on_erase,
         } = row_kinds::describe(kind);
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("src/daemon/state")
@@ -47,9 +48,15 @@ fn the_page_of_row_kinds_is_the_table_in_the_code() {
             BlocksDrop::IfExists(_) => "if the entity exists",
             BlocksDrop::Yes(_) => "yes",
         };
+        let on_erase = match on_erase {
+            row_kinds::OnErase::Keep => "kept",
+            row_kinds::OnErase::Rewrite(_) => "its data is removed",
+            row_kinds::OnErase::Refuse(_) => "refuses",
+            row_kinds::OnErase::RefuseSome(..) => "some refuse",
+        };
         let transient = if lifetime == Lifetime::Transient { "yes" } else { "no" };
         page += &format!(
-            "| {} | `{kind:?}` | `{owner}` | {backup} | {blocks_drop} | {transient} |\n",
+            "| {} | `{kind:?}` | `{owner}` | {backup} | {blocks_drop} | {transient} | {on_erase} |\n",
             kind as u8
         );
     }

@@ -65,6 +65,12 @@ impl Cluster {
         Self { home, context, nodes }
     }
 
+    /// Creates a user unless it exists.
+    pub fn add_user(&self, name: &str, role: isx::protocol::message::Role) {
+        let role = format!("{role:?}").to_lowercase();
+        self.home.sh(&format!("isxctl user list -o name --timeout 60s | grep -x {name} || isxctl user create {name} --role {role} --timeout 60s"));
+    }
+
     /// Gives each node an HTTP gateway when it starts, and says where.
     pub fn open_gateways(&self) -> Vec<SocketAddr> {
         (1..=self.nodes.len())

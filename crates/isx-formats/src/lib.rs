@@ -16,7 +16,7 @@ pub use self::options::{Format, Options};
 pub use self::table::export::CsvWriter;
 use self::window::Window;
 use isx_protocol::schema::Schema;
-use isx_text::{Encoding, Stream};
+use isx_text::{Encoding, Stream, UTF_8};
 
 /// The longest record: the largest document, with room for white space and quoting.
 const RECORD_BYTES_MAX: usize = 4 << 20;
@@ -128,8 +128,7 @@ pub struct Record {
 pub struct Detected {
     /// Whether it is CSV or a sheet.
     pub is_table: bool,
-    /// Whether the source cannot have a key twice, so that a repeat means a wrong key or a lost record.
-    pub has_unique_keys: bool,
+
     /// Pairs such as `("separator", ";")`.
     pub facts: Vec<(&'static str, String)>,
     /// Assumptions that the user should see in every run.
@@ -157,7 +156,11 @@ pub fn read(input: Stream, options: &Options, schema: Option<&Schema>, sink: &mu
         return table::xlsx::read(decoded.stream, options, schema, detected, sink);
     };
     detected.facts.push(("encoding", encoding.name().to_owned()));
-    let sink = &mut EncodingCheck { encoding, sink };
+    let sink: &mut dyn Sink = if encoding == UTF_8 {
+        sink
+    } else {
+        &mut Transcoded { encoding, sink }
+    };
     let mut window = Window::new(decoded.stream)?;
     let is_json = match options.format {
         None => json::split::looks_like_json(&mut window)?,
@@ -171,13 +174,13 @@ pub fn read(input: Stream, options: &Options, schema: Option<&Schema>, sink: &mu
     }
 }
 
-/// Any bytes are valid in an encoding such as Windows-1252, so UTF-8 would silently turn into other characters.
-struct EncodingCheck<'a> {
+/// Rejects the records in which the decoder had to replace a character.
+struct Transcoded<'a> {
     encoding: &'static Encoding,
     sink: &'a mut dyn Sink,
 }
 
-impl Sink for EncodingCheck<'_> {
+impl Sink for Transcoded<'_> {
     fn detected(&mut self, detected: Detected) {
         self.sink.detected(detected);
     }
@@ -187,16 +190,12 @@ impl Sink for EncodingCheck<'_> {
     }
 
     fn record(&mut self, mut record: Record) -> Result<()> {
-        let text = record
+        if record
             .text
             .as_ref()
-            .filter(|text| self.encoding.is_single_byte() && !text.is_ascii());
-        if text.is_some_and(|text| str::from_utf8(&self.encoding.encode(text).0).is_ok()) {
-            record.entity = Err(format!(
-                "this record is UTF-8, not {}; import it without --encoding",
-                self.encoding.name()
-            )
-            .into());
+            .is_some_and(|text| text.contains(char::REPLACEMENT_CHARACTER))
+        {
+            record.entity = Err(format!("this record is not valid {}; check --encoding", self.encoding.name()).into());
         }
         self.sink.record(record)
     }

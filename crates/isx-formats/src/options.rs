@@ -19,7 +19,7 @@ pub struct Options {
     /// Format of the input; detected by default
     #[arg(long, value_enum)]
     pub format: Option<Format>,
-    /// Encoding of text that is neither UTF-8 nor UTF-16, such as windows-1252
+    /// Encoding of text that is not UTF-8 and has no byte order mark, such as windows-1252
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub encoding: Option<&'static Encoding>,
     /// Leave out this column or top-level member (repeatable)

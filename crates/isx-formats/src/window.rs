@@ -25,8 +25,13 @@ impl Window {
             ..Self::of(&[])
         };
         window.skip_bom()?;
-        if window.ahead(4)?.contains(&0) {
-            return Err("it holds binary data, not text".into());
+        if window
+            .fill(4)?
+            .iter()
+            .take_while(|&&byte| byte != b'\n')
+            .any(|&byte| byte == 0)
+        {
+            return Err("it is not text, gzip or an xlsx workbook; unpack it, save it as CSV or xlsx, or name its encoding with --encoding".into());
         }
         Ok(window)
     }

@@ -1,12 +1,12 @@
-//! The reader behind the files that `isxctl` and `isxd` take. It unpacks gzip, converts to UTF-8, and stops at a size limit.
+//! Turns the files that `isxctl` and `isxd` take into text. A byte order mark names the encoding, and UTF-8 is the default.
 //!
 //! Unusable content is [`ErrorKind::InvalidData`], and too much of it [`ErrorKind::FileTooLarge`].
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
+use std::io::{self, Cursor, ErrorKind, Read};
 use std::path::Path;
 
-pub use encoding_rs::Encoding;
-use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
+pub use encoding_rs::{Encoding, UTF_8};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
 /// A file, standard input, or a conversion of one.
 pub type Stream = Box<dyn Read + Send>;
@@ -14,25 +14,10 @@ pub type Stream = Box<dyn Read + Send>;
 /// The byte order mark.
 pub const BOM: &str = "\u{feff}";
 
-const UNSUPPORTED: [(&[u8], &str); 9] = [
-    (b"\x28\xb5\x2f\xfd", "it is compressed with zstd; unpack it first"),
-    (b"\xfd7zX", "it is compressed with xz; unpack it first"),
-    (b"BZh9", "it is compressed with bzip2; unpack it first"),
-    (b"\x1f\x8b", "it is compressed twice; unpack it first"),
-    (
-        b"\xd0\xcf\x11\xe0",
-        "it is an xls workbook, or has a password; save it as xlsx without one",
-    ),
-    (b"PAR1\x15", "it is a Parquet file; export it as CSV or JSON"),
-    (b"%PDF", "it is a PDF document"),
-    (b"\xff\xfe\0\0", "it is UTF-32 text; save it as UTF-8"),
-    (b"\0\0\xfe\xff", "it is UTF-32 text; save it as UTF-8"),
-];
-
-/// An input after unpacking and decoding.
+/// The input of an import after unpacking and decoding.
 #[non_exhaustive]
 pub struct Decoded {
-    /// UTF-8, still with any byte order mark. Malformed input stays malformed, so that the reader can name its line.
+    /// UTF-8. An input in UTF-8 is unchanged, even where it is malformed. In any other, U+FFFD replaces what is malformed.
     pub stream: Stream,
     /// The original encoding. `None` for a ZIP archive, whose bytes are unchanged.
     pub encoding: Option<&'static Encoding>,
@@ -49,32 +34,17 @@ pub fn open(path: &Path) -> io::Result<Stream> {
     }
 }
 
-/// A byte order mark overrides `encoding`. Without either, the input is UTF-8, or UTF-16 if every other byte is zero.
+/// Unpacks and decodes a stream. A byte order mark overrides `encoding`.
 pub fn decode(stream: Stream, encoding: Option<&'static Encoding>) -> io::Result<Decoded> {
     let (mut start, mut stream) = peek(stream)?;
     let is_gzip = start.starts_with(b"\x1f\x8b");
     if is_gzip {
         (start, stream) = peek(Box::new(Gzip(flate2::read::MultiGzDecoder::new(stream))))?;
     }
-    if let Some((_, why)) = UNSUPPORTED.iter().find(|(magic, _)| start.starts_with(magic)) {
-        return Err(invalid(*why));
-    }
-    let encoding = match (
-        Encoding::for_bom(&start).map(|(marked, _)| marked).or(encoding),
-        &start[..],
-    ) {
-        (_, [b'P', b'K', 3, 4, ..]) => None,
-        (Some(known), _) => Some(known),
-        (_, [1..=255, 0, 1..=255, 0, ..]) => Some(UTF_16LE),
-        (_, [0, 1..=255, 0, 1..=255, ..]) => Some(UTF_16BE),
-        _ => Some(UTF_8),
-    };
-    if let Some(other) = encoding.filter(|encoding| *encoding != UTF_8) {
-        let decoder = Some(other.new_decoder_without_bom_handling());
-        stream = Box::new(BufReader::new(Transcoder {
-            input: BufReader::new(stream),
-            decoder,
-        }));
+    let marked = Encoding::for_bom(&start).map(|(marked, _)| marked);
+    let encoding = (!start.starts_with(b"PK\x03\x04")).then(|| marked.or(encoding).unwrap_or(UTF_8));
+    if encoding.is_some_and(|encoding| encoding != UTF_8) {
+        stream = Box::new(DecodeReaderBytesBuilder::new().encoding(encoding).build(stream));
     }
     Ok(Decoded {
         stream,
@@ -85,45 +55,43 @@ pub fn decode(stream: Stream, encoding: Option<&'static Encoding>) -> io::Result
 
 /// Reads a whole text of at most `limit` bytes, not counting a byte order mark.
 pub fn read(path: &Path, limit: usize) -> io::Result<String> {
-    let (decoded, mut bytes) = (decode(open(path)?, None)?, Vec::new());
-    let encoding = decoded
-        .encoding
-        .ok_or_else(|| invalid("it is a workbook or another ZIP archive, not text"))?;
-    decoded
-        .stream
-        .take((limit + BOM.len() + 1) as u64)
-        .read_to_end(&mut bytes)?;
-    if bytes.starts_with(BOM.as_bytes()) {
-        bytes.drain(..BOM.len());
-    }
-    if bytes.len() > limit {
+    read_all(open(path)?, limit)
+}
+
+/// The same for a stream.
+pub fn read_all(input: impl Read, limit: usize) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    // UTF-16 takes at most twice the bytes.
+    let mut input = input.take(2 * (limit + BOM.len()) as u64);
+    input.read_to_end(&mut bytes)?;
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if input.limit() == 0 || !is_malformed && text.len() > limit {
         let (count, unit) = if limit >= 1 << 20 {
             (limit >> 20, "MiB")
         } else {
             (limit >> 10, "KiB")
         };
-        return Err(io::Error::new(
-            ErrorKind::FileTooLarge,
-            format!("it is larger than the limit of {count} {unit}"),
+        let why = format!("it is larger than the limit of {count} {unit}");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+    }
+    if text.contains('\0') {
+        return Err(invalid(
+            "it contains NUL bytes, so it is not a text file; unpack it, or save it as UTF-8",
         ));
     }
-    let text = String::from_utf8(bytes).map_err(|error| {
-        if error.as_bytes().contains(&0) {
-            return invalid("it contains NUL bytes, so it is not a text file");
-        }
-        let line = error.as_bytes()[..error.utf8_error().valid_up_to()]
-            .split(|&byte| byte == b'\n')
+    if is_malformed {
+        let line = text
+            .split(char::REPLACEMENT_CHARACTER)
+            .next()
+            .unwrap_or_default()
+            .split('\n')
             .count();
-        invalid(format!(
+        return Err(invalid(format!(
             "line {line} is not valid {}; save the file as UTF-8",
             encoding.name()
-        ))
-    })?;
-    Ok(if text.contains('\n') {
-        text
-    } else {
-        text.replace('\r', "\n")
-    })
+        )));
+    }
+    Ok(text.into_owned())
 }
 
 fn invalid(why: impl Into<String>) -> io::Error {
@@ -147,46 +115,9 @@ impl Read for Gzip {
     }
 }
 
-/// Needs room for several characters in each read, so it stands behind a `BufReader`.
-struct Transcoder {
-    input: BufReader<Stream>,
-    /// `None` after the end.
-    decoder: Option<Decoder>,
-}
-
-impl Read for Transcoder {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while let Some(decoder) = &mut self.decoder {
-            let (input, room) = (self.input.fill_buf()?, out.len() - 1);
-            let is_last = input.is_empty();
-            let (result, read, written) = decoder.decode_to_utf8_without_replacement(input, &mut out[..room], is_last);
-            self.input.consume(read);
-            match result {
-                DecoderResult::Malformed(..) => {
-                    // Unlike the replacement character, this byte cannot pass for text.
-                    out[written] = 0xff;
-                    return Ok(written + 1);
-                }
-                DecoderResult::InputEmpty if is_last => self.decoder = None,
-                _ => {}
-            }
-            if written > 0 {
-                return Ok(written);
-            }
-        }
-        Ok(0)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn read_bytes(bytes: &[u8]) -> Result<String, String> {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, bytes).unwrap();
-        read(file.path(), 64 << 10).map_err(|error| error.to_string())
-    }
 
     fn gzip(bytes: &[u8]) -> Vec<u8> {
         let mut packed = Vec::new();
@@ -196,43 +127,45 @@ mod tests {
         packed
     }
 
+    fn import(bytes: Vec<u8>) -> io::Result<String> {
+        io::read_to_string(decode(Box::new(Cursor::new(bytes)), None)?.stream)
+    }
+
     #[test]
-    fn every_encoding_gives_the_same_text() {
+    fn every_marked_encoding_gives_the_same_text() {
         let text = "Zoë 漢 😀\n".repeat(3_000);
-        for marked in [text.clone(), format!("{BOM}{text}"), text.replace('\n', "\r")] {
-            let [little, big] =
-                [u16::to_le_bytes, u16::to_be_bytes].map(|order| Vec::from_iter(marked.encode_utf16().flat_map(order)));
-            for bytes in [little, big, marked.into_bytes()] {
-                assert_eq!(read_bytes(&bytes).as_ref(), Ok(&text));
-                assert_eq!(
-                    read_bytes(&[gzip(&bytes[..7]), gzip(&bytes[7..])].concat()).as_ref(),
-                    Ok(&text)
-                );
-            }
+        let marked = format!("{BOM}{text}");
+        let [little, big] =
+            [u16::to_le_bytes, u16::to_be_bytes].map(|order| Vec::from_iter(marked.encode_utf16().flat_map(order)));
+        for bytes in [little, big, marked.into_bytes(), text.clone().into_bytes()] {
+            assert_eq!(read_all(&bytes[..], 64 << 10).unwrap(), text);
+            let packed = [gzip(&bytes[..7]), gzip(&bytes[7..])].concat();
+            assert_eq!(import(packed).unwrap().trim_start_matches(BOM), text);
         }
     }
 
     #[test]
     fn a_refusal_names_its_cause() {
-        assert!(read_bytes(&[BOM.as_bytes(), &[b'a'; 64 << 10]].concat()).is_ok());
-        let (large, whole) = (gzip(&[b'a'; (64 << 10) + 1]), gzip(b"some text"));
+        assert!(read_all(&[BOM.as_bytes(), &[b'a'; 64 << 10]].concat()[..], 64 << 10).is_ok());
+        let whole = gzip(b"some text");
         let cases: [(&[u8], &str); 7] = [
-            (&large, "limit of 64 KiB"),
-            (&whole[..whole.len() - 1], "truncated"),
+            (&[b'a'; (64 << 10) + 1], "limit of 64 KiB"),
+            (&[0xff; 1 << 20], "limit of 64 KiB"),
+            (&whole, "unpack it"),
             (b"a\ncaf\xe9", "line 2 is not valid UTF-8"),
-            (b"redb\x1a\n\xa9\r\n\x05\0\0", "not a text file"),
+            (b"a\0b\0", "save it as UTF-8"),
             (b"\xff\xfea\0\0\xd8a\0", "not valid UTF-16LE"),
             (b"\xff\xfea\0a", "not valid UTF-16LE"),
-            (b"PK\x03\x04", "workbook"),
         ];
-        for (bytes, cause) in cases.into_iter().chain(UNSUPPORTED) {
-            let error = read_bytes(&if cause.contains("twice") {
-                gzip(bytes)
-            } else {
-                bytes.to_vec()
-            })
-            .unwrap_err();
+        for (bytes, cause) in cases {
+            let error = read_all(bytes, 64 << 10).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }
+        assert!(
+            import(whole[..whole.len() - 1].to_vec())
+                .unwrap_err()
+                .to_string()
+                .contains("truncated")
+        );
     }
 }

@@ -25,7 +25,7 @@ pub struct Settings<'a> {
 pub const DEFAULT_PROFILE: &str = "sweep";
 
 #[rustfmt::skip]
-pub const AREAS: [Area; 12] = [
+pub const AREAS: [Area; 13] = [
     Area { name: "sim", takes_profile: false, parts: sim },
     Area { name: "windows", takes_profile: false, parts: |_| tests(SIM, "sweep::windows", &[]) },
     Area { name: "fleet", takes_profile: false, parts: |_| tests(FLEET, "fleet::sweep::", &[]) },
@@ -38,6 +38,7 @@ pub const AREAS: [Area; 12] = [
     Area { name: "fuzz", takes_profile: true, parts: fuzz },
     Area { name: "http", takes_profile: true, parts: http },
     Area { name: "package", takes_profile: false, parts: package },
+    Area { name: "advisories", takes_profile: false, parts: advisories },
 ];
 
 /// Every simulator sweep that no other part or command runs, so that a new module cannot be left out.
@@ -107,6 +108,13 @@ fn deploy(_: Settings) -> Result<Vec<Part>> {
 fn package(_: Settings) -> Result<Vec<Part>> {
     let script = ".ci/package";
     Ok(vec![Part::new(script, move || execute(&mut command("bash", script)))])
+}
+
+fn advisories(_: Settings) -> Result<Vec<Part>> {
+    let script = ".ci/deny";
+    Ok(vec![Part::new(script, move || {
+        execute(command("bash", script).arg("advisories"))
+    })])
 }
 
 fn fuzz(settings: Settings) -> Result<Vec<Part>> {

@@ -97,18 +97,13 @@ impl Repository {
             }
             other => return other.map(|_| None),
         };
-        // A certificate names its role, so it works even for a user that the cluster does not list.
+
         for removed in newest.users.iter().filter(|user| user.removed_ms.is_some()) {
             catalog.users.retain(|user| user.name != removed.name);
             catalog.users.push(removed.clone());
         }
-        // For the same reason, a later user with a scope must not find itself without one. A token needs its user.
-        let has_token = |name: &str| newest.tokens.iter().any(|(_, token)| token.user() == Some(name));
-        for later in newest
-            .users
-            .iter()
-            .filter(|user| newest.scopes.contains_key(&user.name) || has_token(&user.name))
-        {
+        // Applications that got their users since must keep working.
+        for later in &newest.users {
             if catalog.users.iter().all(|user| user.name != later.name) {
                 catalog.users.push(later.clone());
             }

@@ -129,7 +129,7 @@ impl Plan {
         }
         self.rounds.clear();
         for chain in &chains {
-            let mut numbers = repository.round_numbers(chain).await?;
+            let mut numbers = repository.round_numbers(chain, 0).await?;
             let is_latest = !chains
                 .iter()
                 .any(|other| other.cluster == chain.cluster && other > chain);

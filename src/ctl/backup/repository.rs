@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
+use futures_util::{Stream, StreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore};
 use serde::{Deserialize, Serialize};
 
 use super::retries::Retries;
@@ -26,7 +26,8 @@ use crate::exit;
 use crate::render::text::rfc3339;
 
 const HEADER: &str = "repository.json";
-const REKEYED_FORMAT: u32 = 2;
+/// Release 0.2.0 refuses it. That release would take the objects of earlier keys for damaged, and prune the base of a continuous backup.
+const LATER_FORMAT: u32 = 2;
 const CHUNK_BYTES_MAX: u64 = 16 << 20;
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
@@ -37,12 +38,19 @@ pub(crate) struct Repository {
     pub(super) dir: Option<PathBuf>,
     pub(super) seal: Seal,
     /// Takes all writes once it is set, and is read before the destination.
-    scratch: RefCell<Option<Scratch>>,
+    pub(super) scratch: RefCell<Option<Scratch>>,
+    /// As it was when the destination was opened.
+    header: Header,
+    /// Whether the store has rejected a conditional write.
+    pub(super) lacks_conditions: Cell<bool>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Header {
     format: u32,
+    /// Tells the destination from any other that appears under its name. Releases up to 0.3.0 write none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
     key_id: Option<String>,
     /// After a change of the key: the earlier ones, encrypted with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,6 +113,8 @@ impl Repository {
                 dir,
                 seal,
                 scratch: RefCell::default(),
+                header: Header::default(),
+                lacks_conditions: Cell::new(false),
             },
         );
         let Some(header) = this.get(HEADER).await? else {
@@ -126,19 +136,22 @@ impl Repository {
             }
             opened?;
             if create {
-                this.put(
-                    HEADER,
-                    json::line(&Header {
-                        format: FULL_BACKUP_FORMAT,
-                        key_id,
-                        earlier_keys: None,
-                    }),
-                )
-                .await?;
+                let id = Some(format!("{:032x}", fastrand::u128(..)));
+                this.header = Header {
+                    format: FULL_BACKUP_FORMAT,
+                    id,
+                    key_id,
+                    earlier_keys: None,
+                };
+                // Another command may be creating the destination too.
+                if this.create(HEADER, json::line(&this.header)).await?.is_some() {
+                    return Box::pin(Self::open(name, access, create, notify)).await;
+                }
             }
             return Ok(this);
         };
         let header: Header = parse_versioned(&header, &this.url(HEADER))?;
+        this.header = header.clone();
         let why = match (header.key_id, key_id) {
             (wanted, given) if wanted == given => {
                 let earlier = header.earlier_keys.map(|wrapped| this.seal.unwrap_earlier(&wrapped));
@@ -147,6 +160,7 @@ impl Repository {
                         "{} is damaged: its earlier keys fail their checksum; without that file, each key opens the backups that were written with it",
                         this.url(HEADER)
                     ))),
+                    _ if create && header.id.is_none() => this.add_id().await,
                     _ => Ok(this),
                 };
             }
@@ -157,6 +171,33 @@ impl Repository {
             (None, _) => format!("{name} is not encrypted: omit --key-file, or use a new destination"),
         };
         Err(CtlError::new(exit::NOT_ALLOWED, why))
+    }
+
+    /// Takes the id from the oldest backup, so that commands which add one at the same time agree.
+    async fn add_id(mut self) -> Result<Self, CtlError> {
+        let oldest = self.ids().await?.into_iter().next();
+        self.header.id = Some(oldest.unwrap_or_else(|| format!("{:032x}", fastrand::u128(..))));
+        self.put(HEADER, json::line(&self.header)).await?;
+        Ok(self)
+    }
+
+    pub(super) fn id(&self) -> Option<String> {
+        self.header.id.clone()
+    }
+
+    /// Precedes the first round.
+    pub(crate) async fn allow_rounds(&self) -> Result<(), CtlError> {
+        if self.header.format >= LATER_FORMAT {
+            return Ok(());
+        }
+        self.put(
+            HEADER,
+            json::line(&Header {
+                format: LATER_FORMAT,
+                ..self.header.clone()
+            }),
+        )
+        .await
     }
 
     /// Checks that the key can be changed to this one, and returns the id that it will have.
@@ -174,23 +215,33 @@ impl Repository {
         self.check_key().await?;
         let seal = self.seal.followed_by(secret);
         let header = Header {
-            // Release 0.2.0 would take the objects of earlier keys for damaged.
-            format: REKEYED_FORMAT,
+            format: LATER_FORMAT,
+            id: self.id(),
             key_id: seal.key_id(),
             earlier_keys: Some(seal.wrap_earlier()),
         };
         self.put(HEADER, json::line(&header)).await
     }
 
-    /// Fails if a directory has lost its header since it was opened, as the mount point of an absent volume has.
+    /// Fails if a directory has lost its header since it was opened, as the mount point of an absent volume has, or has another one.
     pub(crate) async fn check_mounted(&self) -> Result<(), CtlError> {
-        if self.dir.is_some() && self.get(HEADER).await?.is_none() {
-            return Err(invalid(format!(
-                "{} is missing: is the volume mounted?",
-                self.url(HEADER)
-            )));
+        if self.dir.is_none() {
+            return Ok(());
         }
-        Ok(())
+        let url = self.url(HEADER);
+        let found = match self
+            .get(HEADER)
+            .await?
+            .map(|header| parse_versioned::<Header>(&header, &url))
+            .transpose()?
+        {
+            None => "is missing",
+            Some(Header { id: id @ Some(_), .. }) if self.header.id.is_some() && id != self.header.id => {
+                "belongs to another destination"
+            }
+            Some(_) => return Ok(()),
+        };
+        Err(invalid(format!("{url} {found}: is the volume mounted?")))
     }
 
     /// Fails if the destination's key has changed since it was opened.
@@ -222,63 +273,6 @@ impl Repository {
 
     fn has_none(&self) -> CtlError {
         CtlError::new(exit::NOT_FOUND, format!("{} has no backups", self.name))
-    }
-
-    pub(super) async fn get(&self, path: &str) -> Result<Option<Bytes>, CtlError> {
-        if let Some(bytes) = self.scratch.borrow().as_ref().and_then(|scratch| scratch.get(path)) {
-            return bytes.map(|bytes| Some(bytes.into()));
-        }
-        let get = async || self.store.get(&path.into()).await?.bytes().await;
-        match self.retries.run(&self.name, get).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            other => other
-                .map(Some)
-                .map_err(|error| failure("read", &self.url(path), &error)),
-        }
-    }
-
-    /// The object appears whole and durable, or not at all.
-    pub(super) async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), CtlError> {
-        if let Some(scratch) = self.scratch.borrow_mut().as_mut() {
-            return scratch.put(path, &bytes);
-        }
-        let payload = PutPayload::from(bytes);
-        let put = async || self.store.put(&path.into(), payload.clone()).await;
-        self.retries
-            .run(&self.name, put)
-            .await
-            .map(drop)
-            .map_err(|error| failure("write", &self.url(path), &error))
-    }
-
-    pub(super) async fn delete(&self, path: &str) -> Result<(), CtlError> {
-        let delete = async || self.store.delete(&path.into()).await;
-        match self.retries.run(&self.name, delete).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(()),
-            other => other.map_err(|error| failure("delete", &self.url(path), &error)),
-        }
-    }
-
-    /// What `select` makes of each object in a folder, given its file name.
-    pub(super) async fn list<T>(
-        &self,
-        folder: &str,
-        select: impl Fn(&str, &ObjectMeta) -> Option<T>,
-    ) -> Result<Vec<T>, CtlError> {
-        let select = |object: ObjectMeta| {
-            std::future::ready(Ok(object.location.filename().and_then(|name| select(name, &object))))
-        };
-        let list = async || {
-            self.store
-                .list(Some(&folder.into()))
-                .try_filter_map(&select)
-                .try_collect()
-                .await
-        };
-        self.retries
-            .run(&self.name, list)
-            .await
-            .map_err(|error| failure("list", &self.url(folder), &error))
     }
 
     /// In the order in which they were written.
@@ -458,7 +452,9 @@ impl<'a> Upload<'a> {
 
     /// Writes to a temporary file those chunks that `base` does not have. It needs no lock.
     pub(super) fn to_scratch(repository: &'a Repository, base: &Manifest) -> Result<Self, CtlError> {
-        repository.scratch.replace(Some(Scratch::new()?));
+        if repository.scratch.borrow().is_none() {
+            repository.scratch.replace(Some(Scratch::new()?));
+        }
         let stored = base.chunks().map(|chunk| (chunk.name.clone(), chunk.bytes));
         Ok(Self {
             repository,

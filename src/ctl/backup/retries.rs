@@ -3,8 +3,8 @@ use std::cell::Cell;
 use std::error::Error;
 use std::time::Duration;
 
-use object_store::client::HttpError;
-use tokio::time::{Instant, sleep};
+use object_store::client::{HttpError, HttpErrorKind};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::environment::Notify;
 
@@ -14,6 +14,38 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 const REPORT_EVERY: Duration = Duration::from_secs(15);
 /// A store that has never answered probably has a wrong address, so it gets less time.
 const CONNECT_FOR: Duration = Duration::from_secs(2);
+
+/// A request fails once it has received nothing for this long.
+const STALL_AFTER: Duration = Duration::from_secs(30);
+/// The library does not report how far an upload is, so an upload also gets the time that it takes at this rate. The kernel ends a
+/// connection that has stalled much earlier.
+const UPLOAD_BYTES_PER_S_MIN: usize = 32 << 10;
+
+/// How far a request has come, over all its attempts.
+pub(super) struct Progress {
+    /// When the present attempt began, or last received something.
+    at: Cell<Instant>,
+    reached: Cell<usize>,
+}
+
+impl Progress {
+    /// Reports the bytes or objects so far.
+    pub(super) fn reach(&self, count: usize) {
+        self.at.set(Instant::now());
+        self.reached.update(|reached| reached.max(count));
+    }
+
+    async fn stalled(&self, limit: Duration) -> object_store::Error {
+        while self.at.get().elapsed() < limit {
+            sleep_until(self.at.get() + limit).await;
+        }
+        let cause = std::io::Error::other(format!("no answer for {} s", limit.as_secs()));
+        object_store::Error::Generic {
+            store: "S3",
+            source: Box::new(HttpError::new(HttpErrorKind::Timeout, cause)),
+        }
+    }
+}
 
 pub(super) struct Retries {
     is_remote: bool,
@@ -36,15 +68,35 @@ impl Retries {
         (self.notify)(&format!("warning: {text}"));
     }
 
-    /// The request must be safe to repeat.
+    /// Sends a request that uploads so many bytes. It must be safe to repeat.
     pub(super) async fn run<T>(
         &self,
         name: &str,
-        request: impl AsyncFn() -> object_store::Result<T>,
+        upload_bytes: usize,
+        request: impl AsyncFn(&Progress) -> object_store::Result<T>,
     ) -> object_store::Result<T> {
-        let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
+        let progress = Progress {
+            at: Cell::new(Instant::now()),
+            reached: Cell::new(0),
+        };
+        let limit = STALL_AFTER + Duration::from_secs((upload_bytes / UPLOAD_BYTES_PER_S_MIN) as u64);
+        // When the first attempt since the last progress failed, and that progress.
+        let (mut failing, mut pause) = (None, FIRST_PAUSE);
         loop {
-            let result = request().await;
+            progress.at.set(Instant::now());
+            let result = tokio::select! {
+            result = request(&progress) => result,
+            error = progress.stalled(limit), if self.is_remote => Err(error),
+            };
+            self.has_answered
+                .update(|earlier| earlier || progress.reached.get() > 0);
+            if failing
+                .take_if(|(_, reached)| *reached < progress.reached.get())
+                .is_some()
+            {
+                pause = FIRST_PAUSE;
+            }
+            let (began, _) = *failing.get_or_insert((Instant::now(), progress.reached.get()));
             let failure = result.as_ref().err().filter(|_| self.is_remote);
             let is_unanswered = failure.is_some_and(|error| chain(error).any(|cause| cause.is::<HttpError>()));
             self.has_answered.update(|earlier| earlier || !is_unanswered);
@@ -86,11 +138,18 @@ pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
 }
 
 /// The library keeps the status private, and shows it only in the text.
+pub(super) fn status(error: &object_store::Error) -> Option<u16> {
+    let text = root_cause(error);
+    text.split_once("status code: ")?.1.get(..3)?.parse().ok()
+}
+
+/// The answers that S3 documents as worth a retry.
 fn is_overloaded(error: &object_store::Error) -> bool {
     let text = root_cause(error);
-    let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3));
-    matches!(status, Some("408" | "429" | "500" | "502" | "503" | "504"))
-        || text.contains("<Code>RequestTimeout</Code>")
+    matches!(status(error), Some(408 | 429 | 500 | 502 | 503 | 504))
+        || ["RequestTimeout", "OperationAborted", "IncompleteBody"]
+            .iter()
+            .any(|code| text.contains(&format!("<Code>{code}</Code>")))
 }
 
 #[cfg(test)]
@@ -141,12 +200,12 @@ mod tests {
             .build()
             .unwrap();
         let requests = Cell::new(0);
-        let request = async || {
+        let request = async |_: &Progress| {
             requests.update(|count| count + 1);
             store.delete(&"x".into()).await
         };
         (
-            Retries::new(true, |_| ()).run("b", request).await.is_ok(),
+            Retries::new(true, |_| ()).run("b", 0, request).await.is_ok(),
             requests.get(),
         )
     }

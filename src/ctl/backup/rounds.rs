@@ -2,8 +2,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use futures_util::{Stream, StreamExt, stream};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore};
 use serde::{Deserialize, Serialize};
 
 use isx_protocol::level;
@@ -12,6 +12,7 @@ use isx_state::backup::json;
 
 use super::destination::failure;
 use super::repository::is_id;
+use super::retries::Progress;
 use super::{PARALLEL, Repository, invalid, parse_versioned};
 use crate::error::CtlError;
 use crate::exit;
@@ -72,8 +73,8 @@ fn anchor_path(id: &str) -> String {
 impl Repository {
     /// The names of a folder's subfolders, in order.
     async fn folders(&self, folder: &str) -> Result<BTreeSet<String>, CtlError> {
-        let list = async || self.store.list_with_delimiter(Some(&folder.into())).await;
-        let listed = self.retries.run(&self.name, list).await;
+        let list = async |_: &Progress| self.store.list_with_delimiter(Some(&folder.into())).await;
+        let listed = self.retries.run(&self.name, 0, list).await;
         let listed = listed.map_err(|error| failure("list", &self.url(folder), &error))?;
         let names = listed.common_prefixes.iter().filter_map(|path| path.filename());
         Ok(names.map(str::to_owned).collect())
@@ -90,10 +91,18 @@ impl Repository {
         Ok(self.folders("rounds").await?.iter().filter_map(parse).collect())
     }
 
-    /// The number and the size of each stored round.
-    pub(crate) async fn round_numbers(&self, chain: &Chain) -> Result<Vec<(u64, u64)>, CtlError> {
+    /// The number and the size of each stored round from `first` on.
+    pub(crate) async fn round_numbers(&self, chain: &Chain, first: u64) -> Result<Vec<(u64, u64)>, CtlError> {
         let own = |name: &str, object: &ObjectMeta| Some((chain.number_of(name, object)?, object.size));
-        let mut numbers = self.list(&chain.to_string(), own).await?;
+        let mut folders = self.folders(&chain.to_string()).await?;
+        folders.retain(|folder| {
+            folder
+                .parse()
+                .is_ok_and(|folder: u64| folder >= first / ROUNDS_PER_FOLDER)
+        });
+        let listings = stream::iter(folders).map(async |folder| self.list(&format!("{chain}/{folder}"), own).await);
+        let mut numbers: Vec<(u64, u64)> = listings.buffered(4 * PARALLEL).try_concat().await?;
+        numbers.retain(|&(number, _)| number >= first);
         numbers.sort_unstable();
         Ok(numbers)
     }
@@ -109,29 +118,18 @@ impl Repository {
     }
 
     pub(crate) async fn has_round(&self, chain: &Chain, number: u64) -> Result<bool, CtlError> {
-        let path = chain.path(number);
-        let head = async || self.store.head(&path.as_str().into()).await;
-        match self.retries.run(&self.name, head).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            Err(error) => Err(failure("read", &self.url(&path), &error)),
-        }
+        self.exists(&chain.path(number)).await
     }
 
     /// Says so if a directory has lost the last round that a collector stored, which is 0 before the first. Fails if the directory
-    /// looks like a mount point without its volume: it has no header, or another command has made a new destination there.
+    /// looks like a mount point without its volume: it has no header, or that of another destination.
     pub(crate) async fn find_loss(&self, chain: &Chain, last: u64) -> Result<Option<String>, CtlError> {
         self.check_mounted().await?;
         if self.dir.is_none() || last == 0 || self.has_round(chain, last).await? {
             return Ok(None);
         }
         let missing = format!("{} is missing", self.url(&chain.path(last)));
-        match self.chains().await?.iter().any(|other| other.cluster == chain.cluster) {
-            true => Ok(Some(missing)),
-            false => Err(invalid(format!(
-                "{missing}: is the volume mounted? If it is, restart the collector"
-            ))),
-        }
+        Ok(Some(missing))
     }
 
     /// Fails if a round is missing that a restore from the chain's newest base needs.
@@ -141,12 +139,12 @@ impl Repository {
             return Ok(());
         };
         let first = newest.anchor.first;
-        let numbers = self.round_numbers(chain).await?.into_iter().map(|(number, _)| number);
-        match numbers
-            .filter(|&number| number >= first)
-            .zip(first..)
-            .find(|(found, next)| found != next)
-        {
+        let numbers = self
+            .round_numbers(chain, first)
+            .await?
+            .into_iter()
+            .map(|(number, _)| number);
+        match numbers.zip(first..).find(|(found, next)| found != next) {
             Some((_, missing)) => Err(invalid(format!("{} is missing", self.url(&chain.path(missing))))),
             None => Ok(()),
         }
@@ -201,23 +199,12 @@ impl Repository {
     /// Never replaces a round, so two collectors cannot interleave theirs.
     pub(crate) async fn put_round(&self, chain: &Chain, round: &Round) -> Result<(), CtlError> {
         let path = chain.path(round.header.number);
-        let sealed = bytes::Bytes::from(self.seal.close(&path, &round.encode()));
-        let put = async || {
-            let (location, payload) = (path.as_str().into(), PutPayload::from(sealed.clone()));
-            self.store.put_opts(&location, payload, PutMode::Create.into()).await
-        };
-        match self.retries.run(&self.name, put).await {
-            Ok(_) => Ok(()),
-            // The answer to an earlier attempt may have been lost.
-            Err(object_store::Error::AlreadyExists { .. }) if self.get(&path).await?.as_ref() == Some(&sealed) => {
-                Ok(())
-            }
-            Err(object_store::Error::AlreadyExists { .. }) => {
+        self.create(&path, self.seal.close(&path, &round.encode()))
+            .await?
+            .map_or(Ok(()), |_| {
                 let text = format!("another collector has written {}; this one stops", self.url(&path));
                 Err(CtlError::new(exit::CONFLICT, text))
-            }
-            Err(error) => Err(failure("write", &self.url(&path), &error)),
-        }
+            })
     }
 
     /// Before a backup's cut: the start of its anchor, if the cluster has a continuous backup here.

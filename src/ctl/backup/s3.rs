@@ -100,7 +100,8 @@ fn configured(instance_credentials: bool) -> Result<AmazonS3Builder, CtlError> {
         true => variables.collect(),
         false => with_profile(variables.collect())?,
     };
-    let mut options = ClientOptions::new();
+    // The library limits the time of a whole transfer. `Retries` limits the time without progress instead.
+    let mut options = ClientOptions::new().with_timeout_disabled();
     if let Some(path) = settings.get("ca_bundle") {
         let unusable = |why: String| invalid(format!("cannot use the CA bundle {path}: {why}"));
         let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
@@ -135,7 +136,7 @@ fn with_profile(mut settings: Settings) -> Result<Settings, CtlError> {
     let (mut found, home) = (false, std::env::home_dir().unwrap_or_default().join(".aws"));
     for (variable, file) in [("shared_credentials_file", "credentials"), ("config_file", "config")] {
         let path = settings.get(variable).map_or_else(|| home.join(file), PathBuf::from);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match isx_security::files::read_credentials(&path) {
             Err(error) if named.is_some() && error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(invalid(format!("cannot read {}: {error}", path.display())));
             }
@@ -161,7 +162,7 @@ fn with_profile(mut settings: Settings) -> Result<Settings, CtlError> {
 /// The entries below `[NAME]` or `[profile NAME]`, with keys in lower case.
 fn entries_of<'a>(text: &'a str, profile: &str) -> Vec<(String, &'a str)> {
     let (mut entries, mut is_inside) = (Vec::new(), false);
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if let Some((section, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             is_inside = section.trim().strip_prefix("profile ").unwrap_or(section).trim() == profile;
         } else if let Some((key, value)) = line.split_once('=').filter(|(_, value)| is_inside && !value.is_empty()) {
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn a_profile_fills_in_what_the_environment_lacks() {
         let dir = tempfile::TempDir::new().unwrap();
-        let credentials = "\u{feff}[default]\r\naws_access_key_id = other\r\n[ prod ] ; main\r\n# region = no\r\n\
+        let credentials = "[default]\r\naws_access_key_id = other\r\n[ prod ] ; main\r\n# region = no\r\n\
                            AWS_ACCESS_KEY_ID=id\r\naws_secret_access_key = a=b \r\naws_session_token = token\r\n";
         std::fs::write(dir.path().join("c"), credentials).unwrap();
         std::fs::write(dir.path().join("f"), "[profile prod]\nregion = eu\nendpoint_url =\n").unwrap();

@@ -40,7 +40,7 @@ impl Repository {
     pub(crate) async fn spans(&self) -> Result<(Vec<Span>, Vec<String>), CtlError> {
         let (bases, mut spans, mut missing) = (self.bases().await?, Vec::new(), Vec::new());
         for chain in self.chains().await? {
-            let numbers = self.round_numbers(&chain).await?;
+            let numbers = self.round_numbers(&chain, 0).await?;
             for (_, stored) in bases.iter().filter(|(_, stored)| stored.chain() == chain) {
                 let anchor = stored.anchor;
                 let later = &numbers[numbers.partition_point(|&(number, _)| number < anchor.first)..];

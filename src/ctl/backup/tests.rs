@@ -126,3 +126,27 @@ async fn backups_and_pruning_exclude_each_other_until_a_lock_is_stale() {
     remote.set_modified(std::time::UNIX_EPOCH).unwrap();
     take(Prune).await.unwrap();
 }
+
+#[tokio::test]
+async fn the_latest_rounds_are_found_without_listing_the_earlier_ones() {
+    let dir = TempDir::new().unwrap();
+    let (repository, chain) = (
+        open(&dir, None).await.unwrap(),
+        Chain {
+            cluster: "c".into(),
+            journal: 1,
+        },
+    );
+    let file = |number| dir.path().join("b").join(chain.path(number));
+    for number in (0..1_000_000).step_by(1_000).chain(1_000_000..1_000_100) {
+        std::fs::create_dir_all(file(number).parent().unwrap()).unwrap();
+        match number {
+            // Listing a folder with such a link fails.
+            ..1_000_000 => std::os::unix::fs::symlink(".", file(number)).unwrap(),
+            _ => std::fs::write(file(number), "").unwrap(),
+        }
+    }
+    assert_eq!(repository.last_round(&chain).await.unwrap(), Some(1_000_099));
+    assert_eq!(repository.round_numbers(&chain, 1_000_000).await.unwrap().len(), 100);
+    assert!(repository.round_numbers(&chain, 999_999).await.is_err());
+}

@@ -15,9 +15,9 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("audit", Read, true),
     ("backup create", Mild, false), ("backup list", Read, true), ("backup prune", Moderate, true),
     ("backup rekey", Moderate, true),
-    ("backup set", Mild, false), ("backup show", Read, true), ("backup verify", Read, true),
+    ("backup set", Mild, false), ("backup forget", Mild, false), ("backup show", Read, true), ("backup verify", Read, true),
     ("backup follow", Mild, false), ("backup unfollow", Moderate, true),
-    ("standby follow", Moderate, true), ("standby promote", Moderate, true),
+    ("standby follow", Moderate, true), ("standby promote", Moderate, true), ("standby abort", Severe, true),
     ("batch", Mild, true),
     ("bench", Mild, false),
     ("cert issue", Mild, false), ("cert issue-admin", Mild, true), ("cert issue-node", Mild, true),
@@ -149,9 +149,10 @@ mod tests {
     }
 
     /// Commands that change something and can't be tried, each with its reason.
-    const WITHOUT_DRY_RUN: [(&str, &str); 13] = [
+    const WITHOUT_DRY_RUN: [(&str, &str); 14] = [
         ("backup create", "it only adds a backup"),
         ("backup set", "it only sets when a finding begins"),
+        ("backup forget", "the next backup to that destination undoes it"),
         ("backup follow", "it only adds to a backup"),
         ("bench", "what it measures is what real writes cost"),
         (

@@ -12,6 +12,7 @@ use crate::exit;
 use crate::operation::start::OpStart;
 use crate::operation::watch::{control, ops};
 use crate::operation::{plan, run_op};
+use isx_protocol::edit::{Edit, Values};
 use isx_protocol::id::OpId;
 use isx_protocol::op::{Goal, OpAction};
 
@@ -79,7 +80,7 @@ pub(crate) async fn run(env: &Environment, command: RebalanceCommand) -> Ended {
         RebalanceCommand::Stop => control(env, &client, running().await?, OpAction::Cancel).await,
         RebalanceCommand::Auto { switch } => {
             let mut settings = settings::settings(&client).await?;
-            let before = settings.auto_rebalance;
+            let (seen, before) = (settings.clone(), settings.auto_rebalance);
             settings.auto_rebalance = match switch {
                 Switch::On => true,
                 Switch::Off => false,
@@ -87,7 +88,8 @@ pub(crate) async fn run(env: &Environment, command: RebalanceCommand) -> Ended {
             };
             if settings.auto_rebalance != before {
                 let what = "change whether the cluster spreads copies by itself";
-                settings::set_settings(env, &client, settings.clone(), what).await?;
+                let wanted = settings.clone();
+                settings::edit(env, &client, &[Edit::Cluster(Values { seen, wanted })], what).await?;
             }
             let text = if settings.auto_rebalance { "on" } else { "off" };
             let document = json!({"schema": "isx.rebalance.auto/1", "auto": settings.auto_rebalance});

@@ -4,12 +4,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::args::within;
-use crate::command::settings::{changed, list};
+use crate::command::settings::{changed, edit, list};
 use crate::environment::{Ended, Environment};
-use crate::link::change;
-use isx_protocol::id::RequestId;
-use isx_protocol::operator::{Order, RouterSettings};
-use isx_protocol::request::Request;
+use isx_protocol::edit::{Edit, Values};
+use isx_protocol::operator::RouterSettings;
 use isx_protocol::units::{MAP_REFRESH, ROUTER_RETRY};
 
 /// How requests are routed.
@@ -61,20 +59,14 @@ pub(crate) async fn run(env: &Environment, command: RouterCommand) -> Ended {
         RouterCommand::Set(args) => {
             let after = args.over(before);
             if after != before {
-                let id = RequestId::random();
-                let order = Order::SetRouter(after);
-                let what = "change how every node and client routes requests";
-                change(
-                    env,
-                    &client,
-                    Request::Order {
-                        order,
-                        id,
-                        dry_run: false,
+                let (values, what) = (
+                    Values {
+                        seen: before,
+                        wanted: after,
                     },
-                    what,
-                )
-                .await?;
+                    "change how every node and client routes requests",
+                );
+                edit(env, &client, &[Edit::Router(values)], what).await?;
             }
             changed(env, before.rows().into(), after.rows().into())
         }

@@ -3,6 +3,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::command::settings::print_changes;
+use crate::command::settings::send_edits;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -10,6 +11,7 @@ use crate::link::{ask, current_map};
 use crate::render::table::Listing;
 use isx_client::Client;
 use isx_protocol::ask;
+use isx_protocol::edit::Edit;
 use isx_protocol::id::RequestId;
 use isx_protocol::operator::{Order, PlacementRule, RuleView};
 use isx_protocol::request::{Request, Response};
@@ -98,21 +100,22 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
             if before.as_ref() == Some(&rule) {
                 return env.print("nothing to change\n");
             }
-            let order = Order::SetRule {
-                rule: rule.clone(),
+            let edits = [Edit::Rule {
+                seen: before.clone(),
+                wanted: rule.clone(),
                 unmet: even_if_unmet,
-            };
+            }];
             // Tried first: what can't be met is said before the operator is asked.
             let can_be_meant = |error: CtlError| match error.blockers.is_empty() {
                 true => error,
                 false => error.next("the same with --even-if-unmet"),
             };
-            order_it(&client, order.clone()).await.map_err(can_be_meant)?;
+            send_edits(&client, &edits).await.map_err(can_be_meant)?;
             if dry_run {
                 return check(env, &client, &map, &rule, even_if_unmet).await;
             }
             agree(env, &map, before.as_ref(), Some(&rule))?;
-            order_it(&client, order).await.map_err(can_be_meant)?;
+            send_edits(&client, &edits).await.map_err(can_be_meant)?;
             let before = before.as_ref().map_or(none(), words);
             print_changes(env, &rule.name, &before, &words(&rule))
         }

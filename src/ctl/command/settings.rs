@@ -4,12 +4,14 @@ use serde_json::json;
 
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::change;
 use crate::render::table::Listing;
 use isx_client::Client;
 use isx_protocol::ask;
+use isx_protocol::edit::Edit;
+use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::op::Settings;
+use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
 
 /// Settings beside their defaults.
@@ -63,17 +65,38 @@ pub(crate) async fn settings(client: &Client) -> Result<Settings, CtlError> {
     Ok(client.request(ask::settings()).await?)
 }
 
-pub(crate) async fn set_settings(
-    env: &Environment,
-    client: &Client,
-    settings: Settings,
-    what: &str,
-) -> Result<(), CtlError> {
-    let id = RequestId::random();
-    let request = Request::SetSettings {
-        settings,
-        id,
-        dry_run: false,
-    };
-    change(env, client, request, what).await.map(drop)
+/// Sends edits to the directory. Until the operator has agreed, they are only tried.
+pub(crate) async fn send_edits(client: &Client, edits: &[Edit]) -> Result<(), CtlError> {
+    let (order, id) = (Order::Set(edits.to_vec()), RequestId::random());
+    match crate::link::ask(
+        client,
+        Request::Order {
+            order,
+            id,
+            dry_run: false,
+        },
+    )
+    .await
+    {
+        // A cluster of the previous release takes only whole values.
+        Err(error) if error.code == Some(Code::ProtocolVersion) => {
+            for edit in edits {
+                crate::link::ask(client, edit.clone().overwriting(RequestId::random())).await?;
+            }
+            Ok(())
+        }
+        other => other.map(drop),
+    }
+}
+
+/// Tries edits of moderate danger, asks for consent, and makes them.
+pub(crate) async fn edit(env: &Environment, client: &Client, edits: &[Edit], what: &str) -> Result<(), CtlError> {
+    if env.only_tries() {
+        send_edits(client, edits).await?;
+        env.consent(what)?;
+    }
+    match env.global.dry_run {
+        true => Ok(()),
+        false => send_edits(client, edits).await,
+    }
 }

@@ -114,7 +114,7 @@ pub(crate) async fn run(env: &Environment, command: UserCommand) -> Ended {
     let ended = env.print_listing(&listing)?;
     if !outcome.follow_ups.is_empty() {
         env.say_even_if_quiet(&format!(
-            "warning: the tokens and users that it created stay valid. To end them:\n  {}",
+            "warning: the users that it created, and its tokens for other users, stay valid. To end them:\n  {}",
             outcome.follow_ups.join("\n  ")
         ));
     }
@@ -151,17 +151,16 @@ async fn create_or_set(
         (Some(role), Some(scope)) => Order::Access(AccessChange::CreateUser { name, role, scope }),
         (None, scope) => Order::Access(AccessChange::SetScope { name, scope }),
     };
-    let changes_scope = matches!(change, Order::Access(_));
+
     let mut outcome = Outcome {
         users: order(client, change).await?,
         access: access::list(client).await?,
         ..Outcome::default()
     };
-    if changes_scope {
-        outcome.unconfirmed = access::wait_for(env, client, &outcome.access).await;
-        // A dry run has not changed the list.
-        outcome.access.scopes = scope.map(|scope| (user.to_owned(), scope)).into_iter().collect();
-    }
+    // Until a node has the list, it refuses a new user.
+    outcome.unconfirmed = access::wait_for(env, client, &outcome.access).await;
+    // A dry run has not changed the list.
+    outcome.access.scopes = scope.map(|scope| (user.to_owned(), scope)).into_iter().collect();
     let services = client.cached_map().services;
     for grant in grants
         .iter()
@@ -180,10 +179,7 @@ async fn remove(env: &Environment, client: &Client, name: &str) -> Result<Outcom
         users: order(client, removal()).await?,
         ..Outcome::default()
     };
-    let tokens = token::created_by(client, name).await?;
-    outcome
-        .follow_ups
-        .extend(tokens.iter().map(|token| command!("isxctl token revoke {}", token)));
+
     let users = client.request(ask::users()).await?;
     let created = users
         .iter()
@@ -201,13 +197,11 @@ async fn remove(env: &Environment, client: &Client, name: &str) -> Result<Outcom
     env.type_name(&format!("remove user {name} for good"), name)?;
     outcome.users = order(client, removal()).await?;
     if !is_own {
-        let list = access::list(client).await?;
-        match list.removed.contains(name) {
-            true => outcome.unconfirmed = access::wait_for(env, client, &list).await,
-            false => {
-                env.say_even_if_quiet("warning: its certificates stay valid until you run `isxctl upgrade finalize`")
-            }
-        }
+        outcome.unconfirmed = access::wait_for(env, client, &access::list(client).await?).await;
+        let tokens = token::created_by(client, name).await?;
+        outcome
+            .follow_ups
+            .extend(tokens.iter().map(|token| command!("isxctl token revoke {}", token)));
     }
     Ok(outcome)
 }

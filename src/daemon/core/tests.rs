@@ -158,6 +158,7 @@ mod large_plans;
 mod leases;
 mod levels;
 mod liveness;
+mod markers;
 mod membership;
 mod missed_merge;
 mod neighbours;

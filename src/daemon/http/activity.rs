@@ -123,7 +123,7 @@ pub(super) async fn messages(call: &mut Call<'_, impl Node>, service: &str, key:
         "pending": view.outstanding,
         "partners": view.pairs.iter().map(partner).collect::<Value>(),
         "rejections": view.rejections.iter().map(rejection).collect::<Value>(),
-        "continue": view.next.as_ref().map(name_of),
+        "continue": view.next.as_ref().map(|next| call.node().seal(name_of(next))),
     });
     Ok(json(StatusCode::OK, format!("{told}\n")))
 }

@@ -159,6 +159,10 @@ impl<'a, N: Node> Call<'a, N> {
         })
     }
 
+    pub(super) fn is_late(&self) -> bool {
+        self.began.elapsed() >= self.limit
+    }
+
     async fn exchange(&mut self, request: Request) -> Result<Response, Problem> {
         let mut known = Knowledge::default();
         let mut retries = Retries::new(self.node, &request, self.began);

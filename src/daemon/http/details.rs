@@ -59,7 +59,7 @@ pub(super) async fn ledger(call: &mut Call<'_, impl Node>, service: &str, key: &
     let next = page.next.filter(|(_, resume)| !resume.is_empty());
     let body = json!({
         "items": page.items.iter().map(ledger_item).collect::<Value>(),
-        "continue": next.map(|(_, resume)| base32().encode(&resume)),
+        "continue": next.map(|(_, resume)| call.node().seal(base32().encode(&resume))),
     });
     Ok(json(StatusCode::OK, format!("{body}\n")))
 }
@@ -103,7 +103,9 @@ pub(super) async fn children(
         .iter()
         .map(|child| json!({"key": child.key, "attached": child.attached}))
         .collect();
-    let next = children.get(CHILDREN_PER_ANSWER - 1).map(|last| &last.key);
+    let next = children
+        .get(CHILDREN_PER_ANSWER - 1)
+        .map(|last| call.node().seal(last.key.clone()));
     let body = json!({"service": child_service, "items": items, "rebuilding": rebuilding, "continue": next});
     Ok(json(StatusCode::OK, format!("{body}\n")))
 }

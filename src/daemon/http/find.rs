@@ -29,7 +29,7 @@ pub(super) async fn page(call: &mut Call<'_, impl Node>, query: &Query) -> Resul
     match query::run(&mut reader, query).await {
         Ok(page) => Ok(Page {
             items: page.items,
-            next: page.next,
+            next: page.next.map(|token| reader.call.node().seal(token)),
             held: reader.held,
         }),
         Err(Failure::Invalid(text)) => Err(Problem::request(StatusCode::BAD_REQUEST, text)),

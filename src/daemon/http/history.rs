@@ -17,6 +17,7 @@ use isx_protocol::units::instant_text;
 
 /// The default size of a timeline's page.
 pub(super) const LIMIT: u32 = 100;
+const ERASE_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
 pub(super) async fn at_time(call: &mut Call<'_, impl Node>, entity: (&str, &str), time: &str) -> Answer {
     revision(call, entity, At::parse_time(time).map_err(Problem::bad_request)?).await
@@ -56,7 +57,7 @@ pub(super) async fn timeline(call: &mut Call<'_, impl Node>, (service, key): (&s
         .await?;
     let members = json!({
         "service": service, "key": key, "version": page.version, "reachesBackTo": instant_text(page.reaches_ms),
-        "continue": page.next.map(|id| id.to_string()),
+        "continue": page.next.map(|id| call.node().seal(id.to_string())),
     });
     let items = page.entries.iter().map(|item| entry(item, with_documents, with_diff));
     let body = Object::new(&members).raw("items", array(items)).finish();
@@ -71,9 +72,11 @@ pub(super) async fn erase(call: &mut Call<'_, impl Node>, (service, key): (&str,
         )));
     }
     let (mut next, mut erased) = (Some(Bytes::new()), 0);
-    while let Some(resume) = next {
+    while let Some(resume) = next.clone() {
         match call.ask(ask::erase_history(service, key, resume, call.id)).await {
             Ok((entries, resume)) => (next, erased) = (resume, erased + entries),
+            // The step waits for messages, and refuses in the end. A new request would begin that wait again.
+            Err(problem) if problem.code() == Code::Busy && !call.is_late() => tokio::time::sleep(ERASE_PAUSE).await,
             Err(problem) if erased > 0 || problem.code().class() != Class::Refused => return Err(problem.may_be_done()),
             Err(problem) => return Err(problem),
         }

@@ -109,7 +109,9 @@ async fn page(call: &mut Call<'_, impl Node>, query: &Query) -> Result<Page, Pro
     let scope = scope(prefix, from, to);
     Ok(Page {
         items: found,
-        next: listing.continuation("").map(|token| bind(token, &scope)),
+        next: listing
+            .continuation("")
+            .map(|token| call.node().seal(bind(token, &scope))),
         held: Vec::new(),
     })
 }

@@ -101,6 +101,17 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     /// Who asks.
     fn principal(&self) -> &Principal;
+    /// The lowest feature level that a node of the cluster must support.
+    fn level(&self) -> u32;
+
+    /// A page's `continue` value. The next request may reach a node of release 0.3.0, which knows no checksums, until that is excluded.
+    fn seal(&self, token: String) -> String {
+        if self.level() >= 4 {
+            isx_protocol::continuation::seal(&token)
+        } else {
+            token
+        }
+    }
 
     /// Whether the caller is limited to some services.
     fn has_scope(&self) -> bool;

@@ -5,6 +5,7 @@ use hyper::{StatusCode, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::problem::Problem;
+use isx_protocol::continuation;
 use isx_protocol::spelling::nearest;
 
 /// The query of a request.
@@ -45,7 +46,15 @@ impl Target {
                 );
                 return Err(Problem::request(StatusCode::BAD_REQUEST, text));
             };
-            if values[at].replace(value.as_str()).is_some() {
+            let value = if name == "continue" {
+                continuation::open(value)
+            } else {
+                Some(value.as_str())
+            };
+            let value = value.ok_or_else(|| {
+                Problem::bad_request("`continue` is cut short or changed; pass the value of the previous page whole")
+            })?;
+            if values[at].replace(value).is_some() {
                 let text = format!("the parameter `{name}` is there twice");
                 return Err(Problem::request(StatusCode::BAD_REQUEST, text));
             }

@@ -279,6 +279,7 @@ impl Driver {
                 self.notifier.alive();
             }
             self.shared.accounts.next_turns(self.queue.is_alone());
+            self.shared.health.learn(self.node.map());
             self.shared.health.turned(clock.wall_ms);
             // The readers' turn: they may have more by now, and the next round takes all of it.
             tokio::task::yield_now().await;

@@ -111,15 +111,36 @@ impl Cluster {
         RunningNode::start(self.config(n), Surroundings::default()).expect("started")
     }
 
-    fn client(&self, role: Role) -> quinn::ClientConfig {
-        let identity = self.authority.issue_client("ada", role).expect("issued");
+    fn admin(&self) -> quinn::ClientConfig {
+        let identity = self.authority.issue_client("ada", Role::Admin).expect("issued");
         self.dialler(&identity)
     }
 
-    /// Another principal than `client` makes.
-    fn other_client(&self, name: &str, role: Role) -> quinn::ClientConfig {
-        let identity = self.authority.issue_client(name, role).expect("issued");
-        self.dialler(&identity)
+    /// Creates a writer in a running cluster of one node, and returns a certificate of that user with this role.
+    async fn user(&self, name: &str, role: Role) -> quinn::ClientConfig {
+        let (at, hello) = (self.address(1), self.hello());
+        let mut admin = Caller::dial(at, self.admin(), &hello).await.expect("welcome");
+        let order = Order::CreateUser {
+            name: name.into(),
+            role: Role::Writer,
+        };
+        let create = Request::Order {
+            order,
+            id: RequestId::random(),
+            dry_run: false,
+        };
+        admin
+            .ask_until("a user", create, |response| matches!(response, Response::Told(_)))
+            .await;
+        admin.wire.connection.close(0u8.into(), b"");
+        let config = self.dialler(&self.authority.issue_client(name, role).expect("issued"));
+        loop {
+            match Caller::dial(at, config.clone(), &hello).await {
+                Ok(caller) => break caller.wire.connection.close(0u8.into(), b""),
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+        config
     }
 
     fn dialler(&self, identity: &Identity) -> quinn::ClientConfig {
@@ -306,7 +327,7 @@ fn one_node_keeps_what_it_acknowledged_over_a_restart() {
     test(async {
         let cluster = Cluster::of(1);
         let node = cluster.start(1);
-        let mut ada = Caller::dial(cluster.address(1), cluster.client(Role::Writer), &cluster.hello())
+        let mut ada = Caller::dial(cluster.address(1), cluster.admin(), &cluster.hello())
             .await
             .expect("welcome");
         ada.ask_until("a put", put("c-1", r#"{"a":1}"#), is_written).await;
@@ -322,7 +343,7 @@ fn one_node_keeps_what_it_acknowledged_over_a_restart() {
         node.stop_at_once();
         assert_eq!(node.join(), StopReason::Asked);
         let node = cluster.start(1);
-        let mut ada = Caller::dial(cluster.address(1), cluster.client(Role::Viewer), &cluster.hello())
+        let mut ada = Caller::dial(cluster.address(1), cluster.admin(), &cluster.hello())
             .await
             .expect("welcome");
         let found = |response: &Response| matches!(response, Response::Entity(Some(_)));
@@ -339,7 +360,7 @@ fn three_nodes_serve_from_any_of_them_and_outlive_one() {
         let mut nodes: Vec<RunningNode> = (1..=3).map(|n| cluster.start(n)).collect();
         let mut callers = Vec::new();
         for n in 1..=3 {
-            let client = cluster.client(Role::Writer);
+            let client = cluster.admin();
             let caller = Caller::dial(cluster.address(n), client, &cluster.hello()).await;
             callers.push(caller.expect("welcome"));
         }
@@ -399,7 +420,7 @@ fn strangers_are_refused_with_a_reason() {
         // Another cluster's id, with our certificate.
         let mut hello = cluster.hello();
         hello.cluster = Some(ClusterId(7));
-        let error = refused(Caller::dial(at, cluster.client(Role::Admin), &hello).await);
+        let error = refused(Caller::dial(at, cluster.admin(), &hello).await);
         assert_eq!(error.code, Code::OtherCluster);
 
         // A client that says it is a node.
@@ -411,7 +432,7 @@ fn strangers_are_refused_with_a_reason() {
             boot: 1,
             persisted: 0,
         });
-        let error = refused(Caller::dial(at, cluster.client(Role::Admin), &hello).await);
+        let error = refused(Caller::dial(at, cluster.admin(), &hello).await);
         assert_eq!(error.code, Code::NotProven);
         assert!(error.text.contains("admin `ada`"), "{error}");
 
@@ -434,7 +455,7 @@ fn strangers_are_refused_with_a_reason() {
         // A version from the future.
         let mut hello = cluster.hello();
         hello.protocol = (90, 91);
-        let error = refused(Caller::dial(at, cluster.client(Role::Admin), &hello).await);
+        let error = refused(Caller::dial(at, cluster.admin(), &hello).await);
         assert_eq!(error.code, Code::ProtocolVersion);
 
         // No certificate at all: welcome, but only to join.
@@ -456,7 +477,7 @@ fn strangers_are_refused_with_a_reason() {
         ));
 
         // All of it was counted, and the node serves.
-        let mut ada = Caller::dial(at, cluster.client(Role::Viewer), &cluster.hello())
+        let mut ada = Caller::dial(at, cluster.admin(), &cluster.hello())
             .await
             .expect("welcome");
         assert_eq!(ada.counter("shell.hellos_refused").await, 5);
@@ -473,11 +494,11 @@ fn callers_that_are_gone_leave_nothing_behind() {
         let cluster = Cluster::of(1);
         let node = cluster.start(1);
         let at = cluster.address(1);
-        let mut ada = Caller::dial(at, cluster.client(Role::Admin), &cluster.hello())
+        let mut ada = Caller::dial(at, cluster.admin(), &cluster.hello())
             .await
             .expect("let in");
         let stranger = joining_config(cluster.authority.pin()).expect("usable");
-        let writer = cluster.other_client("eve", Role::Writer);
+        let writer = cluster.user("eve", Role::Writer).await;
         for (kind, config) in [("strangers", stranger), ("clients", writer)] {
             let before = ada.counter("shell.tasks").await;
             // More than there are places for strangers: the node sends them away itself.
@@ -522,7 +543,7 @@ fn a_client_certificate_can_not_stand_at_the_accepting_end() {
             }
         });
         for name in [CLUSTER_NAME, "n1.node.isx.internal", "n1.admin.isx.internal"] {
-            let result = Caller::dial_name(&address, name, cluster.client(Role::Admin), &cluster.hello()).await;
+            let result = Caller::dial_name(&address, name, cluster.admin(), &cluster.hello()).await;
             assert!(matches!(result, Err(CallError::Connection(_))), "dialled as {name}");
         }
         accepting.abort();
@@ -535,7 +556,7 @@ fn garbage_is_dropped_counted_and_hurts_nobody() {
         let cluster = Cluster::of(1);
         let node = cluster.start(1);
         let at = cluster.address(1);
-        let mut ada = Caller::dial(at, cluster.client(Role::Writer), &cluster.hello())
+        let mut ada = Caller::dial(at, cluster.admin(), &cluster.hello())
             .await
             .expect("welcome");
 
@@ -554,7 +575,7 @@ fn garbage_is_dropped_counted_and_hurts_nobody() {
         ada.status().await;
 
         let closed_with = async |bytes: &[u8]| {
-            let caller = Caller::dial(at, cluster.client(Role::Admin), &cluster.hello()).await;
+            let caller = Caller::dial(at, cluster.admin(), &cluster.hello()).await;
             let mut caller = caller.expect("welcome");
             caller.wire.send.write_all(bytes).await.expect("sent");
             match caller.wire.receive::<ResponseFrame>().await {
@@ -590,7 +611,7 @@ fn answers_match_however_many_requests_are_under_way() {
     test(async {
         let cluster = Cluster::of(1);
         let node = cluster.start(1);
-        let mut ada = Caller::dial(cluster.address(1), cluster.client(Role::Writer), &cluster.hello())
+        let mut ada = Caller::dial(cluster.address(1), cluster.admin(), &cluster.hello())
             .await
             .expect("welcome");
         ada.ask_until("a put", put("c-0", "{}"), is_written).await;
@@ -631,7 +652,7 @@ fn a_host_joins_with_a_token_and_not_without() {
     test(async {
         let cluster = Cluster::of(1);
         let node = cluster.start(1);
-        let mut admin = Caller::dial(cluster.address(1), cluster.client(Role::Admin), &cluster.hello())
+        let mut admin = Caller::dial(cluster.address(1), cluster.admin(), &cluster.hello())
             .await
             .expect("welcome");
         let registered = |response: &Response| match response {
@@ -640,9 +661,13 @@ fn a_host_joins_with_a_token_and_not_without() {
         };
         admin.ask_until("n1 registered", Request::Map, registered).await;
 
-        let mut viewer = Caller::dial(cluster.address(1), cluster.client(Role::Writer), &cluster.hello())
-            .await
-            .expect("welcome");
+        let mut viewer = Caller::dial(
+            cluster.address(1),
+            cluster.user("eve", Role::Writer).await,
+            &cluster.hello(),
+        )
+        .await
+        .expect("welcome");
         let (token, order) = new_join_token();
         let Response::Error(error) = viewer.ask(order.clone()).await else {
             panic!("a writer made a token");
@@ -837,7 +862,7 @@ fn a_nodes_certificate_is_no_clients_and_ends_with_its_membership() {
         let cluster = Cluster::of(1);
         let node = cluster.start(1);
         let at = cluster.address(1);
-        let mut admin = Caller::dial(at, cluster.client(Role::Admin), &cluster.hello())
+        let mut admin = Caller::dial(at, cluster.admin(), &cluster.hello())
             .await
             .expect("welcome");
         let registered = |response: &Response| match response {
@@ -1010,11 +1035,11 @@ fn a_caller_with_one_request_is_not_behind_thousands_of_another() {
         let cluster = Cluster::of(1);
         let _node = cluster.start(1);
         let at = cluster.address(1);
-        let mut good = Caller::dial(at, cluster.other_client("bob", Role::Writer), &cluster.hello())
+        let mut good = Caller::dial(at, cluster.user("bob", Role::Writer).await, &cluster.hello())
             .await
             .expect("welcome");
         good.ask_until("a put", put("c-1", r#"{"a":1}"#), is_written).await;
-        let mut greedy = Caller::dial(at, cluster.client(Role::Writer), &cluster.hello())
+        let mut greedy = Caller::dial(at, cluster.user("eve", Role::Writer).await, &cluster.hello())
             .await
             .expect("welcome");
         flood(&mut greedy.wire.send, PUTS, |n| put(&format!("g-{n}"), r#"{"b":2}"#)).await;
@@ -1039,7 +1064,7 @@ fn nothing_more_is_done_for_a_caller_who_does_not_read() {
         let cluster = Cluster::of(1);
         let _node = cluster.start(1);
         let at = cluster.address(1);
-        let mut good = Caller::dial(at, cluster.other_client("bob", Role::Writer), &cluster.hello())
+        let mut good = Caller::dial(at, cluster.user("bob", Role::Writer).await, &cluster.hello())
             .await
             .expect("welcome");
         let document: &'static str = Box::leak(format!(r#"{{"fill":"{}"}}"#, "x".repeat(250_000)).into_boxed_str());
@@ -1047,7 +1072,7 @@ fn nothing_more_is_done_for_a_caller_who_does_not_read() {
             let key = format!("large-{n}");
             good.ask_until("a put", put(&key, document), is_written).await;
         }
-        let mut greedy = Caller::dial(at, cluster.client(Role::Viewer), &cluster.hello())
+        let mut greedy = Caller::dial(at, cluster.user("eve", Role::Viewer).await, &cluster.hello())
             .await
             .expect("welcome");
         let listing = |_| Request::List {
@@ -1102,10 +1127,8 @@ fn requests_that_wait_count_with_all_their_bytes() {
         let at = cluster.address(1);
         // Anew each time: a connection on which nothing is asked ends before a flood does.
         let hello = cluster.hello();
-        let good = async || {
-            let config = cluster.other_client("bob", Role::Writer);
-            Caller::dial(at, config, &hello).await.expect("welcome")
-        };
+        let config = cluster.user("bob", Role::Writer).await;
+        let good = async || Caller::dial(at, config.clone(), &hello).await.expect("welcome");
         good()
             .await
             .ask_until("a put", put("c-1", r#"{"a":1}"#), is_written)
@@ -1126,7 +1149,7 @@ fn requests_that_wait_count_with_all_their_bytes() {
         };
         // One principal gets half of what there is.
         let share = (Held::RequestBytes.node_max() / 2 / codec::encode(&watch).len()) as u64;
-        let mut greedy = Caller::dial(at, cluster.client(Role::Viewer), &cluster.hello())
+        let mut greedy = Caller::dial(at, cluster.user("eve", Role::Viewer).await, &cluster.hello())
             .await
             .expect("welcome");
         let (mut send, recv) = greedy.wire.connection.open_bi().await.expect("a stream");

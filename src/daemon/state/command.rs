@@ -162,6 +162,20 @@ pub enum Command {
     History(crate::history::HistoryCommand),
     /// Changes the directory for an operator's request, unless a copy of that request has done so. It needs feature level 4.
     Requested(RequestDigest, DirectoryCommand),
+    /// Closes the shard of a retired cluster, or opens it again. It needs feature level 4.
+    SetRetired {
+        /// The shard must still have this epoch, so a late copy undoes nothing.
+        epoch: Epoch,
+        /// Whether to close it.
+        is_retired: bool,
+    },
+    /// Holds actions and cascades until a rebuild has linked all children, or releases them. It needs feature level 4.
+    SetRelinking {
+        /// The revision of the schemas that the rebuild is for. A shard with newer ones ignores the command.
+        revision: u64,
+        /// Whether to hold them.
+        is_relinking: bool,
+    },
 }
 
 /// A write, with what the leader knew of its request.
@@ -239,6 +253,8 @@ impl Command {
             | Command::Merge { .. }
             | Command::Unseal { .. }
             | Command::Freeze { .. }
+            | Command::SetRetired { .. }
+            | Command::SetRelinking { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Schema(_)
@@ -294,6 +310,8 @@ impl Command {
             | Command::Merge { .. }
             | Command::Unseal { .. }
             | Command::Freeze { .. }
+            | Command::SetRetired { .. }
+            | Command::SetRelinking { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Level(_)
@@ -345,9 +363,12 @@ impl Command {
             | Command::ApplyCut(_) => codec::length(self),
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
-            Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {
-                100
-            }
+            Command::Seal { .. }
+            | Command::Freeze { .. }
+            | Command::SetRetired { .. }
+            | Command::SetRelinking { .. }
+            | Command::BumpEpoch { .. }
+            | Command::Quarantine { .. } => 100,
             Command::Verify { from, .. } => from.len() + 40,
             Command::Merge { .. } | Command::Unseal { .. } => 2_000,
             Command::Schema(schema) => schema.size(),

@@ -12,6 +12,7 @@ pub mod command;
 pub mod cron;
 pub mod directory;
 pub mod entity;
+pub mod erasure;
 pub mod founding;
 pub mod history;
 pub mod journal;

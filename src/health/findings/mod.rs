@@ -167,12 +167,8 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
         .find(begins)
     {
         (code, Severity::Warn, command!("isxctl health {}", code))
-    } else if text.starts_with("RESTORE_UNFINISHED") {
-        (
-            "RESTORE_UNFINISHED",
-            Severity::Critical,
-            "isxctl health RESTORE_UNFINISHED".to_owned(),
-        )
+    } else if let Some(code) = ["RESTORE_UNFINISHED", "CLUSTER_RETIRED"].iter().find(begins) {
+        (code, Severity::Critical, command!("isxctl health {}", code))
     } else if text.starts_with("disk nearly full") {
         ("DISK_FULL", Severity::Critical, "free space on its disk".to_owned())
     } else if text.starts_with("disk slow") {
@@ -305,6 +301,7 @@ fn own_findings(name: &str, status: &NodeStatus, is_cut_off: bool, told: &mut BT
                 "BACKUP_BEHIND",
                 "STANDBY_BEHIND",
                 "RESTORE_UNFINISHED",
+                "CLUSTER_RETIRED",
             ]
             .contains(&code) =>
             {

@@ -206,7 +206,7 @@ fn frozen(cluster: &Survey, shard: &ShardDescriptor, found: &mut Found) {
     };
     let left = span(ends_ms - cluster.as_of_ms);
     let what = format!(
-        "{}: an operator froze it: writes are refused until {}, for {left}; do not thaw it if a standby was promoted",
+        "{}: an operator froze it: writes are refused until {}, for {left}",
         shard.id,
         (cluster.timestamp)(ends_ms)
     );

@@ -53,6 +53,16 @@ fn goal_text(goal: &Goal) -> String {
 /// told. If you add an order with a secret, leave the secret out here.
 fn order_text(order: &Order) -> String {
     match order {
+        Order::Set(edits) => {
+            let text = |edit: &crate::edit::Edit| match edit.clone().overwriting(crate::id::RequestId(0)) {
+                Request::Order { order, .. } => order_text(&order),
+                request => format!("{} {}", request.call().name, about(&request))
+                    .trim_end()
+                    .to_owned(),
+            };
+            Vec::from_iter(edits.iter().map(text)).join("; ")
+        }
+        Order::Expel { node } => format!("Expel {node}"),
         Order::SetRule { rule, unmet } => {
             let although = if *unmet { ", although it can't be met" } else { "" };
             format!("SetRule {} for {}{although}", rule.name, rule.scope())
@@ -151,6 +161,8 @@ mod tests {
             sampler.text = "it".to_owned();
             for sample in sampler.variants::<Order>() {
                 let parts = match &sample.value {
+                    Order::Set(_) => Vec::new(),
+                    Order::Expel { node } => vec![node.to_string()],
                     Order::SetRule { rule, .. } => vec![rule.name.clone(), rule.scope()],
                     Order::RemoveRule(name) | Order::RemoveUser { name } => vec![name.clone()],
                     Order::Mark { shard, change } => match change {

@@ -3,8 +3,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::{self, CodecError};
 use crate::error::{Code, WireError};
 use crate::id::KeyHash;
 use crate::key::{Position, check_entity_key, check_service};
@@ -23,7 +25,7 @@ pub const REVOKED_MAX: usize = 10_000;
 pub const KEY_ID_LENGTH: usize = 12;
 
 const LIST_BYTES_MAX: usize =
-    SCOPES_BYTES_MAX + REVOKED_MAX * (KEY_ID_LENGTH + 1) + USERS_MAX * (USER_NAME_BYTES_MAX + 1);
+    SCOPES_BYTES_MAX + REVOKED_MAX * (KEY_ID_LENGTH + 1) + USERS_MAX * (USER_NAME_BYTES_MAX + 2);
 // The list shares a frame with a part of the map.
 const _: () = assert!(
     LIST_BYTES_MAX + MAP_PART_BYTES * 3 / 2 + MAP_BASE_BYTES_MAX + SCHEMAS_BYTES_MAX + (64 << 10)
@@ -111,7 +113,16 @@ impl UserScope {
         self.prefixes(service).any(|prefix| key.starts_with(prefix))
     }
 
-    /// The same for an entity's position.
+    /// Whether the user may learn of this receiver of a message: an entity in the scope, or an index entry about one.
+    pub fn reveals(&self, receiver: &Position) -> bool {
+        let (service, key) = receiver.parts();
+        match index::parts(service) {
+            Some((indexed, _)) => self.covers(indexed, key.and_then(index::entity_of).unwrap_or("")),
+            None => self.contains(receiver),
+        }
+    }
+
+    /// Whether the entity at this position is in the scope.
     pub fn contains(&self, entity: &Position) -> bool {
         let (service, key) = entity.parts();
         self.covers(service, key.unwrap_or(""))
@@ -136,9 +147,43 @@ pub struct AccessList {
     pub revoked: BTreeSet<String>,
     /// The users that are limited. All others reach every service.
     pub scopes: BTreeMap<String, UserScope>,
+    /// The role of each user. `None` below feature level 4.
+    #[serde(default)]
+    pub users: Option<BTreeMap<String, Role>>,
 }
 
 impl AccessList {
+    /// The stored form, which has no `users`.
+    pub fn to_row(&self) -> Bytes {
+        codec::encode(&(self.version, &self.removed, &self.revoked, &self.scopes))
+    }
+
+    /// Decodes [`Self::to_row`].
+    pub fn from_row(row: &[u8]) -> Result<Self, CodecError> {
+        let (version, removed, revoked, scopes) = codec::decode(row)?;
+        Ok(Self {
+            version,
+            removed,
+            revoked,
+            scopes,
+            users: None,
+        })
+    }
+
+    /// Refuses a viewer's or a writer's certificate unless its user has that role here. Another cluster may have issued it under the
+    /// same CA, with a scope that this cluster lacks.
+    pub fn admit_role(&self, name: &str, role: Role) -> Result<(), WireError> {
+        let Some(users) = self.users.as_ref().filter(|_| role < Role::Admin) else {
+            return Ok(());
+        };
+        let text = match users.get(name) {
+            Some(&granted) if granted >= role => return Ok(()),
+            Some(_) => format!("user {name} has a lower role than its certificate; an admin must issue a new one"),
+            None => format!("this cluster has no user {name}; an admin can add it with `isxctl user create`"),
+        };
+        Err(WireError::new(Code::Forbidden, text))
+    }
+
     /// Refuses a removed user, and a certificate with a revoked key.
     pub fn admit(&self, name: &str, key: Option<&KeyHash>) -> Result<(), WireError> {
         let text = match key.filter(|_| !self.revoked.is_empty()).map(key_id) {

@@ -128,6 +128,11 @@ pub struct HttpToken {
 const FOR_USER: &str = " for ";
 
 impl HttpToken {
+    /// The user whose removal ends it: the one that it acts for, or else its creator.
+    pub fn owner(&self) -> &str {
+        self.user().unwrap_or(&self.by)
+    }
+
     /// Who made it and for which user, as one text: `ada for shop`.
     pub fn attribution(&self) -> String {
         self.user

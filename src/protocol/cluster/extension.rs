@@ -31,6 +31,9 @@ pub struct ShardExtension {
     pub standby_round: u64,
     #[doc(hidden)]
     pub history: Option<Box<ShardHistory>>,
+    /// A rebuild has yet to link some children, so actions and cascades wait.
+    #[doc(hidden)]
+    pub is_relinking: bool,
 }
 
 impl Default for ShardExtension {
@@ -43,6 +46,7 @@ impl Default for ShardExtension {
             journal: None,
             standby_round: 0,
             history: None,
+            is_relinking: false,
         }
     }
 }
@@ -57,6 +61,7 @@ enum Attribute {
     Journal(Box<Journal>),
     StandbyRound(u64),
     History(Box<ShardHistory>),
+    Relinking,
 }
 
 /// The first bytes of the keys of side rows: copies of data in journals and history. Levels 1 and 2 have none.
@@ -97,6 +102,7 @@ impl ShardExtension {
         attributes.extend(self.journal.clone().map(Attribute::Journal));
         attributes.extend((self.standby_round > 0).then_some(Attribute::StandbyRound(self.standby_round)));
         attributes.extend(self.history.clone().map(Attribute::History));
+        attributes.extend(self.is_relinking.then_some(Attribute::Relinking));
         codec::encode(&(value, attributes))
     }
 
@@ -116,6 +122,7 @@ impl ShardExtension {
                 Attribute::Journal(journal) => extension.journal = Some(journal),
                 Attribute::StandbyRound(round) => extension.standby_round = round,
                 Attribute::History(history) => extension.history = Some(history),
+                Attribute::Relinking => extension.is_relinking = true,
             }
         }
         Ok((value, extension))

@@ -106,6 +106,13 @@ impl NodeLevels {
     }
 }
 
+/// The refusal of something that the cluster's level lacks.
+pub fn not_finalized(what: &str) -> crate::error::WireError {
+    let text =
+        format!("{what} needs the newest feature level: run `isxctl upgrade finalize` first; nothing was changed");
+    crate::error::WireError::new(crate::error::Code::ProtocolVersion, text)
+}
+
 /// False only if the shard's totals were never halved. Level 1 keeps no record of that, so a move can look like a split.
 pub fn may_have_been_split(shard: &ShardDescriptor) -> bool {
     let service = shard.range.service();

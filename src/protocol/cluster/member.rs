@@ -295,7 +295,7 @@ impl crate::shard_map::NodeInfo {
 #[doc(hidden)]
 pub fn given_up(node: crate::id::NodeId) -> crate::error::WireError {
     let text = format!(
-        "{node} was given up by `isxd accept-loss` or `isxctl recover`, and may hold acknowledged writes that the cluster lacks. \
+        "{node} was given up by `isxd accept-loss`, `isxctl recover` or `isxctl node leave --now`, and may hold acknowledged writes that the cluster lacks. \
          Export them with `isxd inspect --export SERVICE --assume-committed` before you replace it"
     );
     crate::error::WireError::new(crate::error::Code::OtherLife, text)

@@ -1,4 +1,5 @@
 //! Shards, nodes, placement rules and operations.
+pub mod edit;
 pub mod extension;
 pub mod faults;
 pub mod lanes;

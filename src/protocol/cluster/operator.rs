@@ -171,6 +171,13 @@ pub enum Order {
     },
     /// Sets or removes a quota.
     SetQuota(crate::quota::QuotaChange),
+    /// Changes single settings, all or none. It needs feature level 4.
+    Set(Vec<crate::edit::Edit>),
+    /// Makes every peer refuse this node and its lanes at once. It needs feature level 4.
+    Expel {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 /// A rule against the cluster.

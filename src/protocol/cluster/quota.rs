@@ -126,6 +126,10 @@ pub struct QuotaStatus {
     pub used: BTreeMap<String, u64>,
     /// By service with history, once all its shards have reported.
     pub history: BTreeMap<String, HistoryUsage>,
+    /// By service whose history is over its size limit, the time before which its shards remove history. Unit: ms since 1970.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub history_cuts: BTreeMap<String, u64>,
 }
 
 impl QuotaStatus {
@@ -141,17 +145,12 @@ impl QuotaStatus {
         quota.is_some_and(|quota| self.used.get(service).is_some_and(|used| used >= quota))
     }
 
-    /// While a service's history is over its size limit, the age from which its shards remove history. Unit: ms.
-    ///
-    /// It aims at nine tenths of the limit, as if the history were spread evenly over its age.
+    /// While a service's history is over its size limit, how much must go to leave nine tenths of the limit. Unit: bytes.
     #[doc(hidden)]
-    pub fn shortened_ms(&self, service: &str) -> Option<u64> {
-        let (max_bytes, usage) = (
-            self.quotas.history.get(service)?.1.max_bytes?,
-            self.history.get(service)?,
-        );
-        let age_ms = || u128::from(usage.age_ms) * u128::from(max_bytes) / u128::from(usage.bytes) * 9 / 10;
-        (usage.bytes > max_bytes).then(|| age_ms() as u64)
+    pub fn history_excess(&self, service: &str) -> Option<u64> {
+        let max_bytes = self.quotas.history.get(service)?.1.max_bytes?;
+        let bytes = self.history.get(service)?.bytes;
+        (bytes > max_bytes).then(|| bytes - max_bytes / 10 * 9)
     }
 
     /// The answer to a write that would add to a full service. Released clients cannot decode a new code.
@@ -185,4 +184,31 @@ pub struct Usage {
     pub demand: Vec<(String, u32)>,
     /// Like `shards`, for those of services with history.
     pub history: Vec<(ShardId, HistoryUsage)>,
+    /// Like `history`, for those of services whose history is over its size limit.
+    #[serde(default)]
+    pub history_samples: Vec<(ShardId, HistorySample)>,
+}
+
+/// When a shard's history was written.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistorySample {
+    /// It covers the history before this time. Unit: ms.
+    pub until_ms: u64,
+    /// The times of sampled rows, each with the bytes that it stands for.
+    pub rows: Vec<(u64, u64)>,
+}
+
+impl HistorySample {
+    /// The earliest time before which these samples have `bytes` together, or else the end of what they all cover.
+    pub fn cut<'s>(samples: impl Iterator<Item = &'s Self> + Clone, bytes: u64) -> u64 {
+        let until_ms = samples.clone().map(|sample| sample.until_ms).min().unwrap_or(0);
+        let (mut rows, mut sum) = (Vec::from_iter(samples.flat_map(|sample| &sample.rows)), 0);
+        rows.sort_unstable();
+        let last = rows.into_iter().find(|(_, weight)| {
+            sum += weight;
+            sum >= bytes
+        });
+        last.map_or(until_ms, |(ms, _)| until_ms.min(ms + 1))
+    }
 }

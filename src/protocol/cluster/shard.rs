@@ -50,6 +50,8 @@ pub enum Frozen {
     },
     /// A restore has yet to open it.
     Restoring,
+    /// A standby has taken the place of its cluster. It serves nothing, with no deadline.
+    Retired,
 }
 
 /// The stored and sent form of [`Frozen`].
@@ -68,6 +70,10 @@ impl From<Frozen> for EncodedFrozen {
                 until_ms: u64::MAX,
                 ends_ms: 253_370_764_800_000,
             },
+            Frozen::Retired => Self {
+                until_ms: u64::MAX,
+                ends_ms: 253_370_764_800_001,
+            },
         }
     }
 }
@@ -77,6 +83,8 @@ impl From<EncodedFrozen> for Frozen {
         let EncodedFrozen { until_ms, ends_ms } = encoded;
         if encoded == Self::Restoring.into() {
             Self::Restoring
+        } else if encoded == Self::Retired.into() {
+            Self::Retired
         } else {
             Self::ByOperator { until_ms, ends_ms }
         }
@@ -128,17 +136,22 @@ impl ShardDescriptor {
         self.frozen == Some(Frozen::Restoring)
     }
 
+    /// Whether a standby has taken the place of the shard's cluster.
+    pub fn is_retired(&self) -> bool {
+        self.frozen == Some(Frozen::Retired)
+    }
+
     /// When an operator's freeze ends, unless it has ended by `wall_ms`. Unit: ms since 1970.
     pub fn freeze_ends_ms(&self, wall_ms: u64) -> Option<u64> {
         match self.frozen? {
             Frozen::ByOperator { ends_ms, .. } => (ends_ms > wall_ms).then_some(ends_ms),
-            Frozen::Restoring => None,
+            Frozen::Restoring | Frozen::Retired => None,
         }
     }
 
-    /// Whether a restore or an operator keeps writes away, by the label that people read.
+    /// Whether a restore, a promotion or an operator keeps writes away, by the label that people read.
     pub fn is_frozen(&self, wall_ms: u64) -> bool {
-        self.is_restoring() || self.freeze_ends_ms(wall_ms).is_some()
+        self.is_restoring() || self.is_retired() || self.freeze_ends_ms(wall_ms).is_some()
     }
 
     /// Whether the shard is between two configurations.

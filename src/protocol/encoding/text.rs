@@ -80,6 +80,7 @@ macro_rules! rules {
 }
 
 rules! {
+    // A node words these, from what was asked of it; the directory cuts them.
     "AccessChange::CreateUser" "name": 1, USER_NAME_BYTES_MAX, Word;
     "AccessChange::Revoke" "key": 1, crate::access_list::KEY_ID_LENGTH, Word;
     "AccessChange::SetScope" "name": 1, USER_NAME_BYTES_MAX, Word;
@@ -87,7 +88,6 @@ rules! {
     "Allowed" "zone": 1, LABEL_BYTES_MAX, Label;
     "Answer::Refused" "0": 0, REASON_BYTES_MAX, Lines;
     "Answer::Replied" "0": 0, crate::inbox::DATA_BYTES_MAX, Any;
-    // A node words these, from what was asked of it; the directory cuts them.
     "AuditEntry" "about": 0, SCHEMA_BYTES_MAX, Any;
     "AuditEntry" "call": 0, SCHEMA_BYTES_MAX, Any;
     "AuditEntry" "who": 0, SCHEMA_BYTES_MAX, Any;
@@ -134,11 +134,19 @@ rules! {
     "DirectoryCommand::Rebuilt" "name": 1, POSITION_BYTES_MAX, Service;
     "DirectoryCommand::SetService" "name": 1, POSITION_BYTES_MAX, Service;
     "DirectoryCommand::SetSettings" "by": 0, REASON_BYTES_MAX, Line;
+    "DirectoryStep::AddDestination" "id": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::Begin" "backup": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::Record" "backup": 1, WORD_BYTES_MAX, Word;
+    "DirectoryStep::Reinstate" "successor": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::Report" "error": 0, crate::backup::REPORT_BYTES_MAX, Line;
+    "DirectoryStep::Retire" "successor": 1, WORD_BYTES_MAX, Word;
+    "DirectoryStep::SetAncestors" "clusters": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::SetSchemas" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Edit" "value": 1, DOCUMENT_BYTES_MAX, Any;
+    "Edit::History" "0": 1, POSITION_BYTES_MAX, Service;
+    "Edit::ReclaimAfter" "0": 1, POSITION_BYTES_MAX, Service;
+    "Edit::Service" "0": 1, POSITION_BYTES_MAX, Service;
+    "Erasure" "service": 1, POSITION_BYTES_MAX, Service;
     "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;
     "FollowStep::Begin" "collector": 1, VALUE_BYTES_MAX, Word;
     "FollowStep::Claim" "collector": 1, VALUE_BYTES_MAX, Word;
@@ -152,6 +160,7 @@ rules! {
     "HandlerName" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "HistoryCommand::Erase" "resume": 0, RESUME_BYTES_MAX, Any;
     "HistoryCommand::Erase" "user": 0, REASON_BYTES_MAX, Line;
+    "HistoryCommand::Erasure" "user": 0, REASON_BYTES_MAX, Line;
     "HistorySearch" "resume": 0, RESUME_BYTES_MAX, Any;
     "HistorySearch" "user": 1, REASON_BYTES_MAX, Line;
     "HistoryTrim" "rows": 1, RESUME_BYTES_MAX, Any;
@@ -285,6 +294,7 @@ rules! {
     "TurnEffect" "id": 1, crate::workflow::ID_BYTES_MAX, Word;
     "TurnEntry" "json": 0, crate::workflow::ENTRY_BYTES_MAX, Any;
     "UserWrite" "user": 0, REASON_BYTES_MAX, Line;
+    "Walk::After" "0": 1, POSITION_BYTES_MAX, Service;
     "Write" "key": 0, key::ENTITY_KEY_BYTES_MAX, Key;
     "Write" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
 }

@@ -3,6 +3,8 @@
 pub mod activity;
 pub mod change;
 pub mod commit;
+pub mod continuation;
+pub mod erasure;
 pub mod export;
 pub mod generation;
 pub mod grammar;

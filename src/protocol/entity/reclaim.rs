@@ -16,12 +16,17 @@ pub struct Retention {
     pub services: BTreeMap<String, u64>,
 }
 
+/// How long an index keeps a deleted entry, whose key is a value that its entity no longer has. Removing it at once would raise the
+/// shard's floor above updates that are under way, and each of those would have to be sent again. Unit: ms.
+pub const INDEX_RETENTION_MS: u64 = 5_000;
+
 impl Retention {
-    /// `None` if the service keeps deleted entities for ever. An index follows its service. Unit: ms.
+    /// `None` if the service keeps deleted entities for ever. Unit: ms.
     pub fn of(&self, service: &str) -> Option<u64> {
-        self.services
-            .get(index::parts(service).map_or(service, |(owner, _)| owner))
-            .copied()
+        match index::parts(service) {
+            Some(_) => Some(INDEX_RETENTION_MS),
+            None => self.services.get(service).copied(),
+        }
     }
 }
 

@@ -27,7 +27,7 @@ fn answered(response: Response) -> Response {
 
 #[test]
 fn every_request_arrives_with_its_meaning() {
-    let (dialect, mut dry_runs) = (Dialect::of(PROTOCOL_OLDEST), 0);
+    let (dialect, mut dry_runs, mut new) = (Dialect::of(PROTOCOL_OLDEST), 0, 0);
     for sample in (0..32).flat_map(|seed| Sampler::new(seed).variants::<Request>()) {
         let mut request = sample.value;
         let sent = content(|out| dialect.write_request(1, 2, &request, out));
@@ -49,7 +49,12 @@ fn every_request_arrives_with_its_meaning() {
             | Request::SetSettings { id, dry_run: true, .. }
             | Request::SetService { id, dry_run: true, .. }
             | Request::Order { id, dry_run: true, .. } => *id = RequestId(0),
+            Request::Rebuild(step) => step.level = 0,
             _ => {}
+        }
+        if let Err(CodecError::TooNew(_)) = sent {
+            new += 1;
+            continue;
         }
         dry_runs += usize::from(request.is_dry_run());
         let arrived = dialect.read_request(&sent.expect("encodable")).expect("decodable");
@@ -62,15 +67,24 @@ fn every_request_arrives_with_its_meaning() {
             }
         );
     }
-    assert!(dry_runs > 100, "{dry_runs} dry runs");
+    assert!(dry_runs > 100 && new < 32, "{dry_runs} dry runs, {new} new requests");
 }
 
 #[test]
 fn every_answer_arrives_unchanged() {
     for sample in (0..32).flat_map(|seed| Sampler::new(seed).variants::<Response>()) {
         let mut response = sample.value;
-        if let Response::Status(status) = &mut response {
-            make_plausible(status);
+        match &mut response {
+            Response::Status(status) => make_plausible(status),
+            // These answers and fields are new.
+            Response::Backup(answer) if matches!(**answer, crate::backup::BackupResponse::Erasures(_)) => continue,
+            Response::Children(children) => children.iter_mut().for_each(|child| child.service = None),
+            Response::Told(told) => match &mut **told {
+                crate::operator::Told::Quotas(status) => status.history_cuts.clear(),
+                crate::operator::Told::Access(list) => list.users = None,
+                _ => {}
+            },
+            _ => {}
         }
         assert_eq!(answered(response.clone()), response);
     }

@@ -12,6 +12,7 @@ use crate::id::base32;
 use crate::key::{ENTITY_KEY_BYTES_MAX, Position};
 use crate::path::Path;
 use crate::predicate::Operator;
+use crate::schema::column::missing;
 use crate::schema::column::{COLUMNS_MAX, Column, INSTANT, encode, stored};
 use crate::schema::rebuild::Derived;
 use crate::schema::{Document, Field, FieldType, Schema, index};
@@ -196,6 +197,10 @@ impl Plan {
         access.bound(first, self.filters_on(first))?;
         access.lacks_instants = is_textual;
         let needs_value = self.filters_on(first).any(Filter::needs_value);
+        if needs_value && !access.is_compound && encode(&first.kind, "\"\"").is_none() {
+            let present = starting_with(&index::prefix(missing(&first.kind))).end;
+            access.range.start = present.max(access.range.start);
+        }
         access.is_sparse = !access.is_compound && !needs_value;
         let sorts = access.provides_order && matches!(self.order, Order::Columns(_));
         // A sparse index cannot find the entities that a condition such as `missing` asks for.
@@ -262,7 +267,10 @@ impl Plan {
         if access.provides_order && access.is_index() {
             value += &access.prefix;
             for column in &access.free {
-                value += &access.part(column, column.value(&document))?;
+                // A value of an earlier type ranks as a missing one.
+                value += &access
+                    .part(column, column.value(&document))
+                    .or_else(|| access.part(column, None))?;
             }
         } else if let Order::Columns(columns) = &self.order {
             value.extend(columns.iter().map(|column| column.part(column.value(&document))));
@@ -365,7 +373,8 @@ impl Access {
         if self.is_compound {
             Some(column.part(json))
         } else {
-            encode(column.kind.item(), json?)
+            let kind = column.kind.item();
+            json.map_or_else(|| Some(missing(kind).to_owned()), |json| encode(kind, json))
         }
     }
 

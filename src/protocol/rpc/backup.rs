@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::erasure::Erasure;
 use crate::id::{Epoch, NodeId, ShardId};
 use crate::journal::{FollowStep, Follower, JournalStep, Pages, Read};
 use crate::key::{KeyRange, Position};
@@ -76,6 +77,8 @@ pub enum ShardStep {
     ApplyCut(Box<CutPart>),
     /// Is answered once every command that the leader has proposed is applied.
     Barrier,
+    /// Closes the shard of a retired cluster, or opens it again. The shard must have exactly the request's epoch.
+    SetRetired(bool),
 }
 
 /// A step at the directory. `restore` is the number in [`RestoreState`].
@@ -127,6 +130,20 @@ pub enum DirectoryStep {
     Recovery(RecoveryStep),
     /// Sets the bearer tokens that an unfinished restore takes from its source. The cluster's own tokens stay.
     SetTokens(Vec<(TokenHash, HttpToken)>),
+    /// Returns a page of the erasures, which begins after the first so many.
+    Erasures { skip: u64 },
+    /// Records the erasures of a cluster that this one is restored from.
+    AddErasures(Vec<Erasure>),
+    /// Sets the clusters whose data the restore with this number continues.
+    SetAncestors { restore: u64, clusters: Vec<String> },
+    /// Accepts this id for the destination whose name has this hash.
+    AddDestination { destination: u64, id: String },
+    /// Forgets a destination's ids and failures.
+    ForgetDestination { destination: u64 },
+    /// Records the one cluster that takes this one's place. From then on, no service can be created.
+    Retire { successor: String },
+    /// Removes that record, if it names this cluster.
+    Reinstate { successor: String },
 }
 
 /// A command whose failure is a finding.
@@ -275,6 +292,8 @@ pub enum BackupResponse {
         is_last: bool,
         stopped_for: Option<u64>,
     },
+    /// A full page may be followed by another.
+    Erasures(Vec<Erasure>),
 }
 
 impl From<BackupResponse> for Response {
@@ -301,15 +320,21 @@ impl ShardStep {
             Self::Probe | Self::Hold { .. } | Self::Cut { .. } | Self::HoldAll { .. } | Self::CutAll { .. } => {
                 Role::Viewer
             }
-            Self::Load { .. } | Self::Open { .. } | Self::Journal(_) | Self::ApplyCut(_) | Self::Barrier => Role::Admin,
+            Self::Load { .. }
+            | Self::Open { .. }
+            | Self::Journal(_)
+            | Self::ApplyCut(_)
+            | Self::Barrier
+            | Self::SetRetired(_) => Role::Admin,
         }
     }
 }
 
 impl DirectoryStep {
-    /// Whether it only reads the record of a collector, a standby or a recovery.
+    /// Whether it only reads the erasures, or the record of a collector, a standby or a recovery.
     pub fn is_show(&self) -> bool {
         match self {
+            Self::Erasures { .. } => true,
             Self::Recovery(step) => *step == RecoveryStep::Show,
             Self::Follow(step) => *step == FollowStep::Show,
             Self::Standby { step, .. } => **step == StandbyStep::Show,
@@ -334,7 +359,11 @@ impl DirectoryStep {
             Self::Record {
                 max_age_ms: Some(_), ..
             } => Role::Admin,
-            Self::Catalog | Self::Record { .. } | Self::Report { .. } => Role::Viewer,
+            Self::Catalog
+            | Self::Record { .. }
+            | Self::Report { .. }
+            | Self::Erasures { .. }
+            | Self::AddDestination { .. } => Role::Viewer,
             _ => Role::Admin,
         }
     }
@@ -370,6 +399,13 @@ impl DirectoryStep {
                 format!("replace {} key ranges from backup {backup}", ranges.len())
             }
             Self::Recovery(_) => "finish a recovery".to_owned(),
+            Self::Erasures { .. } => "read the erasures".to_owned(),
+            Self::AddErasures(erasures) => format!("restore {} erasures", erasures.len()),
+            Self::SetAncestors { .. } => "record the source of the restore".to_owned(),
+            Self::AddDestination { id, .. } => format!("accept destination {id}"),
+            Self::Retire { successor } => format!("retire in favour of cluster {successor}"),
+            Self::Reinstate { successor } => format!("abort the promotion of cluster {successor}"),
+            Self::ForgetDestination { .. } => "forget a destination".to_owned(),
             Self::SetTokens(tokens) => format!("restore {} tokens", tokens.len()),
             Self::Begin { backup, .. } => format!("restore backup {backup}"),
             Self::AddService { service, .. } => format!("restore service {}", service.name),

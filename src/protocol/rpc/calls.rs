@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::activity::ActivityAction;
 use crate::client_record::looks_numbered;
+use crate::erasure;
 use crate::error::REQUEST_MEMORY;
 use crate::id::{DIRECTORY_SHARD, RequestId};
 use crate::inbox::{InboxQuery, InboxWrite};
@@ -156,7 +157,7 @@ calls! {
     Salvage(_): Local, Admin, Target::Any, None, "admin";
     Retained { service, key, .. }: Read, Viewer, at(service, key), None, "history";
     SearchHistory(search): Read, Viewer, Target::Position(search.from.clone()), None, "history";
-    EraseHistory { service, key, id, .. }: Shard, Admin, at(service, key), Some(*id), "admin";
+    EraseHistory { service, key, resume, id }: Shard, Admin, erasure::Cursor::target(resume, Position::new(service, key)), Some(*id), "admin";
     SkipTime { .. }: Local, Admin, Target::Any, None, "status";
 }
 

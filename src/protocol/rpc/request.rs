@@ -583,7 +583,7 @@ pub enum Request {
     /// A page of a search through the history of one shard.
     #[doc(hidden)]
     SearchHistory(Box<crate::history::wire::HistorySearch>),
-    /// Removes a bounded part of an entity's history, oldest first. `resume` is empty, or from the previous answer.
+    /// Takes one step of an [erasure](crate::erasure). `resume` is empty, or from the previous answer.
     #[doc(hidden)]
     EraseHistory {
         service: String,
@@ -857,6 +857,9 @@ pub struct Child {
     pub attached: bool,
     /// What it feeds.
     pub feeds: Vec<(String, i64)>,
+    /// Its service, which is empty if the schema has no such relation. A node of release 0.3.0 does not name it.
+    #[serde(default)]
+    pub service: Option<String>,
 }
 
 /// Most children in one answer.

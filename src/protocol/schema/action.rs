@@ -315,7 +315,7 @@ impl Ruleset {
     }
 
     /// The field in which the children of a relation name their parent.
-    fn back_field(&self, relation: &ChildRelation) -> &str {
+    pub(super) fn back_field(&self, relation: &ChildRelation) -> &str {
         let child = self.related.get(&relation.service);
         let back = child.and_then(|child| child.parent_field(&self.own.schema.service));
         back.map_or("", |relation| &relation.field)

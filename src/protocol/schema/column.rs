@@ -4,7 +4,7 @@
 //!
 //! | index | value of an entry |
 //! |---|---|
-//! | `index = true` | the encoded field, or each distinct item of a list; no entry if the field is missing |
+//! | `index = true` | the encoded field, or each distinct item of a list; a missing field has the lowest value |
 //! | the same on a timestamp | two entries: the text as written, which level 1 clients look up, and the instant |
 //! | `[index.NAME]` | each column, followed by `!,`; a missing field sorts below all values |
 use std::collections::BTreeSet;
@@ -103,7 +103,7 @@ impl FieldType {
     }
 
     /// Whether values of this type have an order.
-    pub(crate) fn is_scalar(&self) -> bool {
+    pub fn is_scalar(&self) -> bool {
         use FieldType::{Index, Json, List, Map, Object};
         !matches!(self, List { .. } | Map { .. } | Json | Object(_) | Index(_))
     }
@@ -150,15 +150,23 @@ impl Field {
             FieldType::Index(columns) => compound_values(columns, document),
             FieldType::List { items, .. } => list_items(document.field(&self.name))
                 .map(|list| list.iter().filter_map(|item| encode(items, item)).collect()),
-            FieldType::Timestamp if level.indexes_instants() => {
-                let instant = document.field(&self.name).and_then(|json| encode(&self.kind, json));
-                return self.indexed(document).into_iter().chain(instant).collect();
+            kind => {
+                let encoded = document.field(&self.name).and_then(|json| encode(kind, json));
+                let other = match encoded {
+                    None if level.indexes_missing_fields() => Some(missing(kind).to_owned()),
+                    instant => instant.filter(|_| *kind == FieldType::Timestamp && level.indexes_instants()),
+                };
+                return self.indexed(document).into_iter().chain(other).collect();
             }
-            _ => return self.indexed(document).into_iter().collect(),
         };
         let values: Vec<String> = values.unwrap_or_else(|| vec![OVERFLOW.to_owned()]);
         values.iter().map(|value| stored(value).to_owned()).collect()
     }
+}
+
+/// The value of a missing field in the index over that field. An empty text shares it.
+pub(crate) fn missing(kind: &FieldType) -> &'static str {
+    if *kind == FieldType::Timestamp { INSTANT } else { "" }
 }
 
 fn compound_values(columns: &[Column], document: &Document<'_>) -> Option<Vec<String>> {

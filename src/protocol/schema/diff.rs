@@ -55,7 +55,32 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
         [old, new].map(|schema| Vec::from_iter(schema.handlers().filter(|_| schema.workflow().is_none())));
     parts("handler", &old_handlers, &new_handlers, |part| &part.name, &mut say);
     let [old_timers, new_timers] = [old, new].map(|schema| Vec::from_iter(schema.timers()));
-    parts("timer", &old_timers, &new_timers, |part| &part.timer.name, &mut say);
+    // An entity recognises a renamed timer by its message.
+    let fires_again = |path: &str| {
+        let new = new_timers
+            .iter()
+            .find(|rule| path.strip_prefix("timer.") == Some(&rule.timer.name) && rule.field.is_some());
+        new.is_some_and(|new| {
+            let is_gone = |name: &String| new_timers.iter().all(|rule| rule.timer.name != *name);
+            let mut former = old_timers
+                .iter()
+                .filter(|old| old.field == new.field && is_gone(&old.timer.name))
+                .peekable();
+            former.peek().is_some()
+                && former.all(|old| (&old.timer.action, &old.timer.data) != (&new.timer.action, &new.timer.data))
+        })
+    };
+    let mut say_of_timer = |path: String, text: String, _: Option<&str>| {
+        let why = (text == "new" && fires_again(&path)).then_some("it replaces a timer with another message, so it fires again where that one has fired; rename and change it in two steps");
+        say(path, text, why)
+    };
+    parts(
+        "timer",
+        &old_timers,
+        &new_timers,
+        |part| &part.timer.name,
+        &mut say_of_timer,
+    );
     if old.allows_direct_writes() != new.allows_direct_writes() {
         let why = old
             .allows_direct_writes()

@@ -11,8 +11,8 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::bundle::SchemaText;
-use super::{Schema, index};
+use super::bundle::{Bundle, SchemaText};
+use super::{ChildRelation, Schema, index};
 use crate::key::Position;
 use crate::policy::Policy;
 
@@ -114,6 +114,17 @@ pub fn outdated_links(old: Option<&Schema>, new: &Schema) -> Vec<Derived> {
     links
 }
 
+/// Whether a change of schemas gives existing entities parents that do not know them.
+pub fn adds_links(old: &Bundle, new: &Bundle) -> bool {
+    let links = |bundle: &Bundle| {
+        let Ok(rules) = bundle.read() else { return Vec::new() };
+        let link = |to: &ChildRelation| [&to.field, &to.service, rules.back_field(to)].map(str::to_owned);
+        rules.own.schema.children.iter().map(link).collect()
+    };
+    let known = links(old);
+    links(new).iter().any(|link| !known.contains(link))
+}
+
 /// A service's schema and the state of its indexes, as of one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -183,6 +194,9 @@ pub struct RebuildStep {
     pub cursor: Cursor,
     /// Tasks to look at again.
     pub tasks: Vec<RebuildTask>,
+    /// A shard at a lower feature level refuses the step.
+    #[serde(default)]
+    pub level: u32,
 }
 
 impl RebuildStep {

@@ -22,7 +22,7 @@ fn a_new_cluster_with_the_old_ca_admits_exactly_the_old_callers() {
         says 'another CA' isxctl restore plan --from b
         isxctl dev down
         use new; isxctl dev up --nodes 1 --ca dev/a; await serving
-        isxctl user create twin --role viewer
+        isxctl user create twin --role writer
         says 'certificates remain valid' isxctl restore run --from b --backup $first --yes
         address=$(isxctl dev status -o plain --columns ADDRESS)
         as() { local user=$1; shift; ISX_CONFIG=$user.toml isxctl "$@"; }

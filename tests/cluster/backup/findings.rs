@@ -36,7 +36,7 @@ fn missing_and_failing_backups_are_reported() {
         fails 17 missing as copier backup verify --from good
         finding BACKUP_FAILED
         isxctl dev time --ahead 30d; await 'isxctl backup create --to later 2>&1 | grep warning'
-        await '! finding BACKUP_FAILED'
+        finding BACKUP_FAILED; isxctl backup forget good; await '! finding BACKUP_FAILED'
         isxctl dev time; await 'isxctl health | grep "in the future"'"#;
     on(&Sandbox::empty(), "a", script);
 }

@@ -4,6 +4,7 @@ mod continuous;
 mod credentials;
 mod damage;
 mod documents;
+mod fail_closed;
 mod findings;
 pub mod in_place;
 pub mod recover;

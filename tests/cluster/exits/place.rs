@@ -56,6 +56,7 @@ impl Place {
         let key = admin.ca.with_file_name("ca.key");
         let ca = read(&admin.ca);
         let authority = Authority::load(&ca, &read(&key)).expect("usable");
+        self.cluster.add_user("vera", Role::Viewer);
         let viewer = authority.issue_client("vera", Role::Viewer).expect("made");
         let stranger = Authority::create("other").expect("made");
         let strangers = stranger.issue_client("operator", Role::Admin).expect("made");

@@ -212,7 +212,7 @@ fn oversize_files_are_refused_within_512_mb() {
     let mut wrong = Vec::new();
     for (line, big) in lines.iter().flat_map(|line| [(line, "zeros"), (line, "record")]) {
         let (code, said) = home.run(&format!("ulimit -d 500000; big={big}; {line}")).merged();
-        let is_clear = (said.contains("limit of") || said.contains("binary data"))
+        let is_clear = (said.contains("limit of") || said.contains("it is not text"))
             && (line.starts_with("isxd") || said.contains("nothing was changed"));
         if !(1..=78).contains(&code) || !is_clear {
             wrong.push(format!("{line} ({big}): exit {code}: {said:.300}"));

@@ -32,6 +32,8 @@ exact_values() {
     printf 'id,name\r\nc,Zo\353\r\n' > windows.csv
     advice 17 isxctl campaign import windows.csv
     holds campaign c '{"id":"c","name":"Zoë"}'
+    lines 'service = "plan"' 'fields.budget.type = "integer"' | create plan --schema -
+    lines 'id;budget' 'a;25.000' 'b;1.000' 'c;1.5' | fails 17 --decimal isxctl entity plan import -
     lines country,id DE,11 DE,12 FR,13 > countries.csv
     says '3 new' advice 17 isxctl campaign import countries.csv
     fails 10 'line 3.*`DE`' isxctl campaign import countries.csv --key-field country
@@ -42,8 +44,8 @@ exact_values() {
 
 true_counts() {
     printf '{"key":"%s","document":{"n":%s}}\n' x 1 y 2 x 3 > twice
-    for flag in --dry-run --yes; do says '2 new, 1 replaced' isxctl campaign import twice $flag; done
-    says 'same key.*: x$' isxctl campaign import twice -q
+    fails 10 'line 3.*`x`' isxctl campaign import twice --dry-run
+    for flag in --dry-run --yes; do says '2 new, 1 replaced' isxctl campaign import twice --duplicates replace $flag; done
     holds campaign x '{"n":3}'
 
     lines 'service = "team"' 'child_relation.members = { service = "member", on_delete = "cascade" }' > team.toml
@@ -116,17 +118,19 @@ some_columns() {
     lines id,budget typo,1 | fails 10 'line 2.*name' isxctl entity ad import - --merge
 
     lines id,name a,Summer b,Autumn > names.csv
-    says 'would remove.*`budget` \(1 entity\), .*`status` \(1 entity\)' isxctl entity ad import names.csv --dry-run -q
-    says 'to keep those that it lacks: isxctl entity ad import names.csv .*--merge' isxctl entity ad import names.csv --dry-run
-    says 'removed.*`budget`.*`isx.expires`' isxctl entity ad import names.csv -q
+    fails 10 'line 2.*would remove.*`budget`.*--merge.*--replace' isxctl entity ad import names.csv
+    holds ad a '{"name":"Spring","budget":200,"status":"paused"}'
+    says 'would remove.*`budget` \(1 entity\), .*`status` \(1 entity\)' isxctl entity ad import names.csv --replace --dry-run -q
+    says 'to keep those that it lacks: isxctl entity ad import names.csv .*--merge' isxctl entity ad import names.csv --replace --dry-run
+    says 'removed.*`budget`.*`isx.expires`' isxctl entity ad import names.csv --replace -q
     holds ad a '{"name":"Summer","status":"active"}'
     isxctl entity ad import names.csv -o jsonl | grep -F '"removedFields":[]'
 
     isxctl campaign put m --data '{"n":7}'
     lines id,n m,0 | says 'would turn.*`n`' isxctl campaign import - --merge --dry-run
-    lines id,n m,0 | says 'would turn.*`n`' isxctl campaign import - --key-field id --dry-run
+    lines id,n m,0 | says 'would turn.*`n`' isxctl campaign import - --replace --key-field id --dry-run
     lines id,n m,0 | says 'gives the columns their types' isxctl campaign import - --merge --dry-run
-    lines '{"key":"m","document":{"n":"0"}}' | isxctl campaign import - --dry-run > retyped 2>&1
+    lines '{"key":"m","document":{"n":"0"}}' | isxctl campaign import - --replace --dry-run > retyped 2>&1
     grep 'would turn' retyped; fails 1 '' grep 'gives the columns' retyped
     says 'also holds if `z` is missing.*z exists' isxctl campaign patch m --if 'z != null' --set n=1 --dry-run
 }
@@ -142,22 +146,23 @@ children_of_two_records() {
     fails 3 '' isxctl entity team get t2
     says t4 isxctl entity member get free
     says 'such as member/same, and any one' isxctl entity team import shared --duplicates replace
-    head -1 shared | sed p | says '2 put' isxctl entity team import -
-    lines '{"key":"t3","document":{"members":[{}]}}' | says 'children in `members` have no text in `key`' isxctl entity team import -
+    head -1 shared | sed p | says '2 put' isxctl entity team import - --duplicates replace
+    for _ in 1 2; do lines '{"key":"t3","document":{"members":[{},{}]}}' | isxctl entity team import -; done
+    await delivered; [ "$(isxctl entity member list --prefix t3 -o name | xargs)" = 't3:members:1 t3:members:2' ]
 
     isxctl entity team put t5 --wait children --data '{"members":[{"key":"stored","age":7},{"key":"also"}]}'
     lines '{"key":"t6","document":{"members":[{"key":"stored"},{"key":"also"}]}}' > taking
-    says 'would take children from other parents, in: `members` \(2 entities\)' isxctl entity team import taking --dry-run
-    says 'sets to null: `members\[\].age` \(1 entity\)$' isxctl entity team import taking --dry-run
+    says 'would take children from other parents, in: `members` \(2 entities\)' isxctl entity team import taking --replace --dry-run
+    says 'sets to null: `members\[\].age` \(1 entity\)$' isxctl entity team import taking --replace --dry-run
     lines '{"key":"t5","document":{"members":[{"key":"stored","age":8}]}}' > keeping
     isxctl entity team import keeping -o jsonl | grep -F '"warnings":[]' | grep -F '"removedFields":[]'
     lines '{"key":"t5","document":{"members":[{"key":"stored","age":8,"size":"8"}]}}' > retyping
     isxctl entity member put stored --data '{"age":8,"size":8,"team":"t5"}'
-    says 'would turn.*members\[\].size' isxctl entity team import retyping --dry-run
+    says 'would turn.*members\[\].size' isxctl entity team import retyping --replace --dry-run
     isxctl entity member put stored --data '{"age":8,"team":"t5"}' --ttl 1h
-    says 'members\[\].isx.expires' isxctl entity team import keeping
+    says 'members\[\].isx.expires' isxctl entity team import keeping --replace
     await '! isxctl entity member export --prefix stored -q | grep expires'
-    says 'may still be refused: isxctl activity list --parked' isxctl entity team import keeping
+    says 'may still be refused: isxctl activity list --parked' isxctl entity team import keeping --replace
 }
 
 # Range scans, scans of a whole service and reads by key find the same losses.
@@ -176,16 +181,16 @@ losses_of_large_families() {
         # Every stored child, then every twentieth. The first and the last key are not stored, and the order is reversed.
         for step in 1 20; do
             lines "{\"key\":\"c\",\"document\":{\"hands\":[{\"key\":\"z\"},$(seq -s, -f '{"key":"h%g"}' 1240 -$step 1001),{\"key\":\"a\"}]}}" > crew
-            says "hands\[\].age. \($((240 / step)) entities\), .hands\[\].pad. \($((200 / step)) entities\)" isxctl entity crew_$order import crew --dry-run
+            says "hands\[\].age. \($((240 / step)) entities\), .hands\[\].pad. \($((200 / step)) entities\)" isxctl entity crew_$order import crew --replace --dry-run
         done
         lines "{\"key\":\"c\",\"document\":{\"hands\":[$(seq -s, -f '{"key":"h%g"}' 1231 1240)]}}" > crew
-        says 'hands\[\].age. \(10 entities\)$' isxctl entity crew_$order import crew --dry-run
+        says 'hands\[\].age. \(10 entities\)$' isxctl entity crew_$order import crew --replace --dry-run
         # Enough children for a scan of the whole service, after a first range of other entities that ends the range scans.
         isxctl entity crew_$order put other --wait children --data '{"hands":[{"key":"h1239","age":2}]}'
         isxctl entity hand_$order put h1238 --data '{"age":3}' --ttl 1h
         lines "{\"key\":\"c\",\"document\":{\"hands\":[{\"key\":\"a\"},$(seq -s, -f '{"key":"h%g","age":1}' 1235 1500)]}}" > crew
-        says 'sets to null: .hands\[\].isx.expires. \(1 entity\)$' isxctl entity crew_$order import crew --dry-run
-        says 'other parents, in: .hands. \(1 entity\)' isxctl entity crew_$order import crew --dry-run
+        says 'sets to null: .hands\[\].isx.expires. \(1 entity\)$' isxctl entity crew_$order import crew --replace --dry-run
+        says 'other parents, in: .hands. \(1 entity\)' isxctl entity crew_$order import crew --replace --dry-run
     done
 }
 
@@ -200,7 +205,7 @@ children_beside_a_lost_shard() {
     isxctl dev kill "$(isxctl shard list -o plain --columns LEADER --service hand --filter START=m)"
     await 'isxctl entity crew list && isxctl schema show hand'
     lines "{\"key\":\"c\",\"document\":{\"hands\":[$(seq -s, -f '{"key":"a%g"}' 200),{\"key\":\"z1\"}]}}" > crew
-    says 'hands\[\].age. \(2 entities\)' isxctl entity crew import crew --dry-run --timeout 3s
+    says 'hands\[\].age. \(2 entities\)' isxctl entity crew import crew --replace --dry-run --timeout 3s
 
     lines '{"key":"c","document":{"hands":[{"key":"m1"}]}}' > lost
     if isxctl entity crew import lost --timeout 1s --patience 6s 2> stopped; then return 1; fi
@@ -208,7 +213,7 @@ children_beside_a_lost_shard() {
     says 'stopped before line 1: not done within ([6-9]|[1-9][0-9])s.*reading the child hand/m1' cat stopped
     isxctl entity crew put b --data '{}' --ttl 1h
     { lines '{"key":"b","document":{}}'; cat lost; } > partly
-    if isxctl entity crew import partly --dry-run --timeout 1s --patience 1s 2> stopped; then return 1; fi
+    if isxctl entity crew import partly --replace --dry-run --timeout 1s --patience 1s 2> stopped; then return 1; fi
     says 'would remove .*isx.expires' cat stopped
     fails 1 '^0$' grep -c -- --merge stopped
 }
@@ -220,20 +225,20 @@ many_lost_fields() {
     isxctl entity wide put a --data "{\"o\":{$members},\"n\":1}"
     isxctl entity wide put b --data "{\"o\":{$members},\"v\":1,\"n\":1}" --ttl 1h
     lines '{"key":"a","document":{"o":{}}}' '{"key":"b","document":{"o":{}}}' > narrow
-    says 'null: .isx.expires. \(1 entity\), .o.k1. .*, .v. \(1 entity\), and perhaps more' isxctl entity wide import narrow --dry-run --parallel 1
-    says 'more fields may be affected' isxctl entity wide import narrow --dry-run -o json
+    says 'null: .isx.expires. \(1 entity\), .o.k1. .*, .v. \(1 entity\), and perhaps more' isxctl entity wide import narrow --replace --dry-run --parallel 1
+    says 'more fields may be affected' isxctl entity wide import narrow --replace --dry-run -o json
 
     isxctl entity wide put c --data '{"v":1,"l":[ 1.0 ]}'
     lines '{"id":"c","v":1}' '{"id":"c"}' '{"id":"c"}' > repeated
     create loose; isxctl entity loose put c --data '{"id":"c","v":1}'
-    lines '{"key":"c","document":{}}' | says 'null: .v. \(1 entity\)$' isxctl entity wide import - --dry-run
-    says 'null: .v. \(1 entity\)$' isxctl entity loose import repeated --key-field id --dry-run
-    says 'null: .v. \(1 entity\)$' isxctl entity loose import repeated --key-field id
+    lines '{"key":"c","document":{}}' | says 'null: .v. \(1 entity\)$' isxctl entity wide import - --replace --dry-run
+    says 'null: .v. \(1 entity\)$' isxctl entity loose import repeated --replace --duplicates replace --key-field id --dry-run
+    says 'null: .v. \(1 entity\)$' isxctl entity loose import repeated --replace --duplicates replace --key-field id
 
     isxctl entity loose put odd --data "{$members}"
     for key in u1 u2; do isxctl entity loose put $key --data '{"z":1}'; done
     lines '{"id":"odd"}' '{"id":"u1"}' '{"id":"u2"}' > emptied
-    says '.z. \(2 entities\), and perhaps more' isxctl entity loose import emptied --key-field id --parallel 1
+    says '.z. \(2 entities\), and perhaps more' isxctl entity loose import emptied --replace --key-field id --parallel 1
 }
 
 merges_beside_pools_and_children() {
@@ -276,5 +281,5 @@ lost_items() {
     lines '{"Item":{"user":{"S":"u1"},"id":{"N":"1"}}}' '{"Item":{"user":{"S":"u2"},"id":{"N":"1"}}}' > orders
     fails 10 'check --key-field' isxctl campaign import orders --key-field id
     lines '{"Items":[{"pk":{"S":"a"}}],"LastEvaluatedKey":{"pk":{"S":"a"}}}' > scan
-    says 'only a part' isxctl campaign import scan --key-field pk -q
+    says 'only a part' isxctl campaign import scan --key-field pk --replace -q
 }

@@ -93,3 +93,18 @@ successor_that_never_started() {
     await '[ "$(ids)" = "n1 n3 n5" ] && idle'
     healthy
 }
+
+founded_apart() {
+    setup
+    ISX_PEERS=a=${spare[0]} up a; ISX_PEERS=b=${spare[1]} up b
+    logs a 'is running'; logs b 'is running'
+    down b
+    fails 17 'a at .* belongs to another cluster' env ISX_NODE_NAME=b isxctl container run --dir b
+    isxctl container init > other.secret
+    down a
+    fails 17 'ISX_SECRET belongs to another cluster' env ISX_SECRET=other.secret ISX_NODE_NAME=a isxctl container run --dir a
+    # The other cluster appears later.
+    up a; logs a 'is running'
+    ISX_PEERS=b=${spare[1]} up b
+    logs a 'belongs to another cluster'
+}

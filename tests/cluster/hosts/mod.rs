@@ -64,6 +64,7 @@ mod slow {
         a_setting_is_rolled_out = "rollout" "resumed_restart";
         a_full_quota_stops_only_its_service = "quotas" "flood";
         containers_form_a_cluster = "containers" "three_containers";
+        containers_that_were_founded_apart_stop = "containers" "founded_apart";
         host_is_installed_and_checked = "layout" "install_founder check_config file_system";
     }
 }

@@ -115,7 +115,13 @@ fn actions_are_offered_to_exactly_those_who_may() {
             (("authorization", &scoped), ["retry cancel", "retry", ""]),
         ] {
             for ((list, full), expected) in lists.iter().zip(&all).zip(expected) {
-                let row = rows(&stranger, &[header], list).await.remove(0);
+                let Some(row) = rows(&stranger, &[header], list).await.into_iter().next() else {
+                    assert!(
+                        header.1 == scoped && list.starts_with("senders"),
+                        "only the receiver of that message is outside the scope"
+                    );
+                    continue;
+                };
                 assert_eq!(verbs(&row), expected, "{list}");
                 assert_eq!(row["restricted"], expected != verbs(full));
                 for action in full["actions"].as_array().unwrap() {

@@ -50,6 +50,7 @@ async fn cluster() -> (Cluster, Web) {
 
 /// A client with this role.
 fn client_of(cluster: &Cluster, web: &Web, name: &str, role: Role) -> Web {
+    cluster.add_user(name, role);
     let home = cluster.home.path("c");
     let ca = std::fs::read_to_string(home.join("ca.pem")).expect("the authority");
     let authority = Authority::load(&ca, &read_key(&home.join("ca.key")).expect("its key")).expect("they fit");

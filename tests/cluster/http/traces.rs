@@ -110,7 +110,7 @@ fn a_trace_waits_in_the_outbox() {
         })
         .await;
         assert!(shown(BY_HTTP).contains("\n    deliver put to profile p-1"));
-        assert_eq!(shown(BY_HTTP).matches("deliver put").count(), 1);
+        assert_eq!(shown(BY_HTTP).matches("deliver put to profile p-1").count(), 1);
         println!("{}", shown(BY_HTTP));
         site.sh(&format!("grep {TRACE} c/n?/log"));
     });

@@ -30,6 +30,7 @@ fn settings(cluster: &Cluster, role: Role) -> quinn::ClientConfig {
     let key = read(&cluster.home.path("c/ca.key"));
     let authority = Authority::load(&ca, &key).expect("the authority");
     let name = format!("fuzz-{role:?}").to_lowercase();
+    cluster.add_user(&name, role);
     let identity = authority.issue_client(&name, role).expect("a certificate");
     tls::client_config(&ca, &identity.certificate_pem, &identity.key_pem).expect("settings")
 }

@@ -32,6 +32,7 @@ check() {
     isxctl restore run --from pinned --key-file key --yes
     [ "$(documents campaign)" = 'changed=2 kept=1' ]
     await 'isxctl entity account list --where owner=ada -o name | grep -x a-1'
-    isxctl restore run --from pinned --key-file key --at "$(cat middle)" --service campaign --as earlier --yes
+    isxctl restore run --from pinned --key-file key --at "$(cat middle)" --service campaign --as earlier --yes \
+        --cluster "$(isxctl backup list --from pinned --key-file key -o plain --columns CLUSTER | sed -n 1p)"
     [ "$(documents earlier)" = 'changed=2 deleted=3 kept=1' ]
 }

@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
             self.key_paths.join(KEY_SEPARATOR)
         };
         detected.facts.extend([("format", format.to_owned()), ("key", key)]);
-        detected.has_unique_keys = self.dialect != Format::Json || self.key_paths.len() > 1;
+
         if self.dialect == Format::Json
             && !self.key_paths.is_empty()
             && ["\"$oid\"", "\"$date\"", "\"$number"]

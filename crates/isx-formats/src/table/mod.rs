@@ -206,7 +206,7 @@ struct Table<'a> {
 
 impl Table<'_> {
     fn describe(&self, rows: &[&Row], mut detected: Detected) -> Detected {
-        (detected.is_table, detected.has_unique_keys) = (true, true);
+        detected.is_table = true;
         let key = Vec::from_iter(self.keys.iter().map(|&at| self.columns[at].name.as_str())).join(KEY_SEPARATOR);
         detected.facts.extend([("header", self.header.name()), ("key", key)]);
         for Column {

@@ -17,12 +17,19 @@ fn only<T: Copy>(all: &[T]) -> Option<T> {
     all.first().copied().filter(|_| all.len() == 1)
 }
 
+fn has_fraction(text: &str, mark: Decimal) -> bool {
+    let number = super::number::parse(text, mark).and_then(|json| json.parse::<f64>().ok());
+    number.is_some_and(|number| number.fract() != 0.0)
+}
+
+/// A cell that its field rejects with either decimal mark is no evidence for one.
+fn is_evidence(kind: &FieldType, text: &str) -> bool {
+    let is_whole = |mark| super::number::parse(text, mark).is_some() && !has_fraction(text, mark);
+    !matches!(kind, FieldType::Integer { .. }) || is_whole(Decimal::Point) || is_whole(Decimal::Comma)
+}
+
 /// The only decimal mark with which none of the texts has a fraction.
 fn whole_with(texts: &[&str]) -> Option<Decimal> {
-    let has_fraction = |text: &str, mark| {
-        let number = super::number::parse(text, mark).and_then(|json| json.parse::<f64>().ok());
-        number.is_some_and(|number| number.fract() != 0.0)
-    };
     let is_whole = |&mark: &Decimal| texts.iter().all(|text| !has_fraction(text, mark));
     only(&Vec::from_iter(
         [Decimal::Point, Decimal::Comma].into_iter().filter(is_whole),
@@ -46,7 +53,10 @@ impl Table<'_> {
     /// A flag wins over the evidence of the column. Other columns can decide the order of dates, and confirm a decimal mark.
     /// Returns notes for the user.
     pub(super) fn learn_styles(&mut self, rows: &[&Row], has_commas: bool) -> Result<Vec<String>> {
-        let (numbers, dates) = (self.samples(rows, is_numeric), self.samples(rows, is_timestamp));
+        let (mut numbers, dates) = (self.samples(rows, is_numeric), self.samples(rows, is_timestamp));
+        for (texts, column) in numbers.iter_mut().zip(&self.columns) {
+            texts.retain(|text| column.kind.is_some_and(|kind| is_evidence(kind, text)));
+        }
         let decimals = value::fitting_decimals(&numbers.concat());
         let prefers_point = has_commas && decimals.contains(&Decimal::Point);
         let (orders, mut notes) = (value::fitting_orders(&dates.concat()), Vec::new());
@@ -116,7 +126,12 @@ impl Table<'_> {
                 _ if text[0].is_empty() || cell.kind == CellKind::Error => {}
                 None if is_sheet && !value::looks_empty(text[0]) => _ = style.cells.get_or_insert(cell.kind),
                 _ if cell.kind != CellKind::Text => {}
-                Some(kind) if is_numeric(kind) && style.decimal.is_none() && text[0].contains(['.', ',']) => {
+                Some(kind)
+                    if is_numeric(kind)
+                        && style.decimal.is_none()
+                        && text[0].contains(['.', ','])
+                        && is_evidence(kind, text[0]) =>
+                {
                     // A mark that the file's separator has decided stays.
                     let decided = only(&value::fitting_decimals(&text));
                     style.decimal = decided.or(style

@@ -237,6 +237,8 @@ fn convert(value: &DataRef<'_>, format: &str, is_verbatim: bool) -> Cell {
     } else {
         0
     };
+    // Such a column is text in every row, also where a code has no zero in front.
+    let number_kind = if width > 1 { CellKind::Text } else { CellKind::Number };
     let text = |text: &str| {
         (
             if is_verbatim || text.starts_with('\'') {
@@ -252,7 +254,8 @@ fn convert(value: &DataRef<'_>, format: &str, is_verbatim: bool) -> Cell {
         DataRef::Empty => text(""),
         DataRef::SharedString(shared) => text(shared),
         DataRef::String(own) | DataRef::DateTimeIso(own) | DataRef::DurationIso(own) => text(own),
-        DataRef::Int(number) => (format!("{number:0width$}"), CellKind::Number),
+        DataRef::Int(number) => (format!("{number:0width$}"), number_kind),
+        DataRef::Float(number) if number.fract() == 0.0 => (format!("{number:0width$}"), number_kind),
         DataRef::Float(number) => (format!("{:0width$}", as_shown(*number)), CellKind::Number),
         DataRef::Bool(value) => (value.to_string(), CellKind::Boolean),
         DataRef::Error(error) => (error.to_string(), CellKind::Error),

@@ -41,7 +41,6 @@ fn ordinary_variants_give_the_clean_result() {
         "refused: line 2: not UTF-8*--encoding=windows-1252",
     );
     check(&latin, "--encoding latin-1", Some(SCHEMA), expected);
-    check(clean, "--encoding latin-1", Some(SCHEMA), "rejected 2*is UTF-8*\nb *");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::render::text;
 use crate::render::text::{named, now_ms, timestamp};
 use isx_client::{Client, ClientError};
 use isx_protocol::activity::{ActivityView, Body, MessageView, ParkedView, PartnerView, Rejection, SendView};
+use isx_protocol::error::Code;
 use isx_protocol::inbox::{InboxMessage, InboxView, LIST_MAX, Origin};
 use isx_protocol::key::Position;
 use isx_protocol::outcome::BROADCAST_SESSION;
@@ -394,6 +395,12 @@ pub(crate) async fn show_pair(env: &Environment, entity: &Position, partner: &Po
     );
     let both = [there, back];
     client.close().await;
+    let mut errors = both.iter().filter_map(|direction| direction.near.as_ref().err());
+    if let Some(refusal) =
+        errors.find(|error| matches!(error, ClientError::Refused(refusal) if refusal.code == Code::Forbidden))
+    {
+        return Err(refusal.clone().into());
+    }
     let is = |wanted: fn(&Option<Verdict>) -> bool| both.iter().any(|direction| wanted(&direction.verdict));
     let (differs, unknown) = (
         is(|verdict| matches!(verdict, Some(Verdict::Disagree(_)))),

@@ -10,7 +10,7 @@ use isx_state::backup::{Cluster, cut, directory_step};
 
 use super::view::{heading, summary, warn_if_misdated};
 use crate::args::size_within;
-use crate::backup::{Access, Copier, Failure, Link, Lock, Purpose, Repository, Upload};
+use crate::backup::{Copier, Destination, Failure, Link, Lock, Purpose, Repository, Upload};
 use crate::command::recover::in_place;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -19,11 +19,8 @@ use crate::render::text::size;
 
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
-    /// Destination: a directory on this machine, or s3://BUCKET/PREFIX
-    #[arg(long, value_name = "DEST")]
-    pub(super) to: String,
     #[command(flatten)]
-    access: Access,
+    pub(super) destination: Destination,
     /// Most uncompressed data to read from the cluster per second
     #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = size_within(1 << 10..=1 << 40))]
     rate: u64,
@@ -44,14 +41,14 @@ pub(super) fn max_age(text: &str) -> Result<u64, String> {
 }
 
 pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
-    let (link, _) = Link::connect(env).await?;
+    let (link, own) = Link::connect(env).await?;
     // A caller without the right to back up must not leave an empty repository behind.
     link.ask(Request::BackupNode {
         cut: 0,
         step: NodeStep::Release,
     })
     .await?;
-    let repository = Repository::open(&args.to, &args.access, true, env.notifier()).await?;
+    let repository = args.destination.open(env, &link, &own.catalog).await?;
     let (manifest, written) = take(env, &link, &repository, args.rate).await?;
     let record = |max_age_ms| record(&link, &manifest, max_age_ms);
     let mut recorded = record(args.max_age).await;
@@ -89,6 +86,9 @@ pub(super) async fn take(
         if let Some(anchor) = anchor {
             repository.finish_anchor(&manifest.id, anchor).await?;
         }
+        repository
+            .add_erasures(&manifest.lineage(), link.erasures(0).await?)
+            .await?;
         upload.finish(&manifest, lock).await?;
         warn_if_misdated(env, &manifest);
         Ok((manifest, upload.written_bytes.get()))
@@ -126,7 +126,13 @@ async fn copy_a_cut(env: &Environment, link: &Link, upload: &Upload<'_>, rate: u
 
 /// The cluster does not record this backup, because it lacks writes.
 pub(super) async fn save_what_is_left(env: &Environment, args: &CreateArgs) -> Ended {
-    let (manifest, written, gaps) = in_place::save(env, &args.lost, (&args.to, &args.access), args.rate).await?;
+    let (manifest, written, gaps) = in_place::save(
+        env,
+        &args.lost,
+        (&args.destination.to, &args.destination.access),
+        args.rate,
+    )
+    .await?;
     print(env, args, (&manifest, written), false)?;
     Ok(if gaps { crate::exit::PARTLY } else { crate::exit::OK })
 }
@@ -141,7 +147,7 @@ fn print(env: &Environment, args: &CreateArgs, (manifest, written): (&Manifest, 
         "{}written   {} to {}\nmessages  paused for at most {} ms\n",
         heading(manifest),
         size(written),
-        args.to,
+        args.destination.to,
         manifest.paused_ms
     );
     env.print_either(&document, &text)

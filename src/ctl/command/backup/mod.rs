@@ -1,6 +1,7 @@
 //! `isxctl backup`.
 mod create;
 mod follow;
+mod forget;
 mod prune;
 mod rekey;
 mod report;
@@ -52,6 +53,12 @@ pub enum BackupCommand {
     Prune(prune::PruneArgs),
     /// Set the age at which the cluster reports that its backup is overdue
     Set(set::SetArgs),
+    /// Stop reporting the failures of a destination that is no longer used
+    Forget {
+        /// The destination, as it was passed to --to
+        #[arg(value_name = "DEST")]
+        destination: String,
+    },
     /// Back up every change within seconds, until stopped
     Follow(follow::FollowArgs),
     /// Turn continuous backup off, so that the shards stop recording their changes
@@ -65,7 +72,7 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
         BackupCommand::Create(args) if !args.lost.is_empty() => create::save_what_is_left(env, &args).await,
         BackupCommand::Create(args) => {
             let ended = create::run(env, &args).await;
-            report(env, Reported::Create, &args.to, &ended).await;
+            report(env, Reported::Create, &args.destination.to, &ended).await;
             ended
         }
         BackupCommand::List(origin) => view::list(env, &origin.open(env).await?).await,
@@ -102,6 +109,7 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
         }
         BackupCommand::Rekey(args) => rekey::run(env, &args).await,
         BackupCommand::Set(args) => set::run(env, &args).await,
+        BackupCommand::Forget { destination } => forget::run(env, &destination).await,
         BackupCommand::Follow(args) => follow::run(env, &args).await,
         BackupCommand::Unfollow => follow::unfollow(env).await,
     }

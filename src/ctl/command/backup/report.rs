@@ -4,6 +4,7 @@ use std::time::Duration;
 use isx_protocol::backup::{BackupCommand, DirectoryStep, REPORT_BYTES_MAX};
 use isx_state::backup::directory_step;
 
+use crate::backup::name_hash;
 use crate::environment::{Ended, Environment};
 use crate::exit;
 
@@ -27,22 +28,10 @@ pub(super) async fn report(env: &Environment, command: BackupCommand, destinatio
     }
     let step = DirectoryStep::Report {
         command,
-        destination: hash(destination),
+        destination: name_hash(destination),
         error: error.map(|error| one_line(&error.message)),
     };
     _ = tokio::time::timeout(REPORT_WITHIN, env.notify_cluster(directory_step(step))).await;
-}
-
-/// Equal for all spellings of one directory.
-fn hash(destination: &str) -> u64 {
-    let absolute = std::path::absolute(destination)
-        .ok()
-        .filter(|_| !destination.contains("://"));
-    let name = match absolute {
-        Some(path) => path.canonicalize().unwrap_or(path).display().to_string(),
-        None => destination.to_owned(),
-    };
-    crc32c::crc32c(name.trim_end_matches('/').as_bytes()).into()
 }
 
 pub(super) fn one_line(message: &str) -> String {

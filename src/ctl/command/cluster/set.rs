@@ -4,9 +4,10 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::args::within;
-use crate::command::settings::{changed, list, set_settings, settings};
+use crate::command::settings::{changed, edit, list, settings};
 use crate::environment::{Ended, Environment};
 use crate::operation::start::PaceArg;
+use isx_protocol::edit::{Edit, Values};
 use isx_protocol::op::Settings;
 use isx_protocol::units::{COOLDOWN, HEAL_AFTER, PROTECT_P99};
 
@@ -74,7 +75,14 @@ pub(crate) async fn change_settings(env: &Environment, args: &SettingArgs) -> En
     let before = settings(&client).await?;
     let after = args.over(&before);
     if after != before {
-        set_settings(env, &client, after.clone(), "change the cluster's settings").await?;
+        let (seen, wanted) = (before.clone(), after.clone());
+        edit(
+            env,
+            &client,
+            &[Edit::Cluster(Values { seen, wanted })],
+            "change the cluster's settings",
+        )
+        .await?;
     }
     changed(env, before.rows().into(), after.rows().into())
 }

@@ -10,14 +10,12 @@ use serde_json::json;
 use crate::command::settings::print_changes;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::{Cluster, ask, find_node};
+use crate::link::{Cluster, find_node};
 use crate::render::shell::command;
 use crate::render::table::{Cell, Listing};
 use crate::render::text::counted;
-use isx_protocol::id::RequestId;
+use isx_protocol::edit::{Edit, Values};
 use isx_protocol::inspection::{Inspected, Setting, Topic};
-use isx_protocol::operator::Order;
-use isx_protocol::request::Request;
 use isx_protocol::settings::DAEMON_KEYS;
 use isx_protocol::waits::some_of;
 use live::Live;
@@ -238,28 +236,18 @@ async fn set(env: &Environment, changes: &[(String, String)], is_meant: bool) ->
     let client = env.connect().await?;
     let before = Live::ask(env, &client).await?;
     let after = before.with(changes)?;
-    let (settings, order) = (after.cluster.clone(), Order::SetRouter(after.router));
-    let requests = [
-        (after.cluster != before.cluster).then(|| Request::SetSettings {
-            settings,
-            id: RequestId::random(),
-            dry_run: false,
-        }),
-        (after.router != before.router).then(|| Request::Order {
-            order,
-            id: RequestId::random(),
-            dry_run: false,
-        }),
-    ];
     if is_meant && after != before {
-        // Both are tried before the operator is asked, and before either is made.
-        for request in requests.iter().flatten() {
-            ask(&client, request.clone()).await?;
-        }
-        env.consent("change the cluster's settings")?;
-        for request in requests.into_iter().flatten().filter(|_| !env.global.dry_run) {
-            ask(&client, request).await?;
-        }
+        let edits = [
+            Edit::Cluster(Values {
+                seen: before.cluster.clone(),
+                wanted: after.cluster.clone(),
+            }),
+            Edit::Router(Values {
+                seen: before.router,
+                wanted: after.router,
+            }),
+        ];
+        crate::command::settings::edit(env, &client, &edits, "change the cluster's settings").await?;
     }
     print_changes(env, "", &before.rows(), &after.rows())
 }

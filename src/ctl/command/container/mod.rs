@@ -1,4 +1,5 @@
 //! `isxctl container`: the entry point of the OCI image. It prepares an empty volume, and then runs isxd.
+mod identity;
 mod secret;
 mod settings;
 mod volume;
@@ -12,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::identity::Identity;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::link::gateway;
@@ -69,6 +71,10 @@ async fn run_node(env: &Environment, volume: &Volume) -> Ended {
         prepared = volume.prepare(env) => prepared?,
         () = stop() => return Ok(exit::OK),
     }
+    let identity = Identity::of(volume);
+    if let Some(identity) = &identity {
+        identity.check().await?;
+    }
     let mut isxd = isxd()?;
     isxd.args(["run", "--config"])
         .arg(volume.config())
@@ -76,8 +82,14 @@ async fn run_node(env: &Environment, volume: &Volume) -> Ended {
     let mut child = isxd.spawn().map_err(failed)?;
     let pid = child.id().and_then(|id| Pid::from_raw(id as i32));
     let mut client = std::pin::pin!(maintain_client(env, volume));
+    let mut peers = std::pin::pin!(async { Some(identity.as_ref()?.watch_peers().await) });
     loop {
         tokio::select! {
+            Some(Err(error)) = &mut peers, if identity.is_some() => {
+                _ = pid.map(|pid| kill_process(pid, Signal::TERM));
+                child.wait().await.map_err(failed)?;
+                return Err(error);
+            }
             status = child.wait() => {
                 let status = status.map_err(failed)?;
                 return Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8);

@@ -7,6 +7,7 @@ use crate::dev::DevError;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
+use isx_protocol::id::ClusterId;
 use isx_security::bundle::authorities;
 use isx_security::ca::Authority;
 use isx_security::constraints::Permitted;
@@ -47,6 +48,17 @@ pub(super) fn read(path: &Path) -> Result<Authority, CtlError> {
         Authority::load(certificates, key).ok()
     });
     loaded.ok_or_else(|| unusable("it does not hold a CA certificate followed by its key".to_owned()))
+}
+
+/// All founders derive the same cluster id from the secret.
+pub(super) fn cluster_id(authority: &Authority) -> ClusterId {
+    ClusterId(
+        authority
+            .pin()
+            .0
+            .first_chunk()
+            .map_or(0, |bytes| u128::from_be_bytes(*bytes)),
+    )
 }
 
 #[cfg(test)]

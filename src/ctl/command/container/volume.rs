@@ -22,7 +22,6 @@ use crate::roll_call::{Phase, RollCall};
 use isx_client::context::{Context, Contexts};
 use isx_client::{Client, ConnectError, ConnectOptions};
 use isx_durable::first_start::{HOLDS_FOR, MARK};
-use isx_protocol::id::ClusterId;
 use isx_protocol::message::Role;
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::usual_copies;
@@ -63,6 +62,10 @@ impl Volume {
 
     pub(super) fn config(&self) -> PathBuf {
         self.dir.join("isxd.toml")
+    }
+
+    pub(super) fn read_config(&self) -> Option<toml::Table> {
+        fs::read_to_string(self.config()).ok()?.parse().ok()
     }
 
     pub(super) fn client(&self) -> PathBuf {
@@ -107,9 +110,7 @@ impl Volume {
 
     /// isxd would start under the stored name, at an address where no peer looks for it.
     fn check_name(&self) -> Result<(), CtlError> {
-        let config = fs::read_to_string(self.config())
-            .ok()
-            .and_then(|text| text.parse::<toml::Table>().ok());
+        let config = self.read_config();
         let stored = config
             .as_ref()
             .and_then(|config| config.get("node")?.get("name")?.as_str());
@@ -193,7 +194,6 @@ impl Volume {
         Ok(unprepared.map(|(_, name)| format!("{name} is preparing its volume")))
     }
 
-    /// All founders derive the same cluster id from the secret.
     async fn found(&self, authority: &Authority) -> Result<(), CtlError> {
         let created = isx_security::tls::facts(authority.certificate_pem()).map_or(0, |facts| facts.validity.begins_ms);
         if u128::from(now_ms().saturating_sub(created)) > HOLDS_FOR.as_millis() {
@@ -203,13 +203,9 @@ impl Volume {
                 .next("isxctl container init   prints a secret for a new, empty cluster"));
         }
         let founders = &self.settings.founders;
-        let id = authority
-            .pin()
-            .0
-            .first_chunk()
-            .map_or(0, |bytes| u128::from_be_bytes(*bytes));
+
         let new = NewCluster {
-            id: ClusterId(id),
+            id: secret::cluster_id(authority),
             name: secret::CLUSTER_NAME,
             nodes: founders,
             replicas: usual_copies(founders.len()),

@@ -37,9 +37,7 @@ pub(super) async fn run(env: &Environment, query: Query, fields: &[String]) -> E
 async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[String]) -> Ended {
     query.allow_partial = true;
     if let Some(sort) = &env.global.sort {
-        query.sort = sort_for_query(env, client, &query, sort, fields)
-            .await?
-            .unwrap_or_default();
+        query.sort = sort_for_query(client, &query, sort, fields).await?.unwrap_or_default();
     }
     let (limit, service) = (query.limit, query.service.clone());
     let sorts_here = env.global.sort.is_some() && query.sort.is_empty();
@@ -131,7 +129,6 @@ async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[St
 
 /// Translates `--sort` for the query engine. Returns `None` if this program sorts by a column instead.
 async fn sort_for_query(
-    env: &Environment,
     client: &Client,
     query: &Query,
     sort: &str,
@@ -151,23 +148,17 @@ async fn sort_for_query(
     let name = column.unwrap_or(name);
     let schema = client.schema_of(&query.service).await?;
     let root = name.split([',', '.', '[']).next().unwrap_or(name);
-    let Some(field) = schema.as_ref().and_then(|schema| schema.field(root)) else {
+    if schema.as_ref().and_then(|schema| schema.field(root)).is_none() {
         return Ok(None);
-    };
+    }
     let sorted = query.clone().sort(format!("{sign}{name}"));
-    let may_omit = query.conditions.is_empty() && field.index && !field.required && field.default.is_none();
     if column.is_none() {
-        if may_omit {
-            env.say(&format!(
-                "note: the index leaves out entities without `{root}`; --fields {root} lists them too"
-            ));
-        }
         return Ok(Some(sorted.sort));
     }
-    // A column can be sorted without an index, and with the entities that the field's own index leaves out.
+    // A column can be sorted without an index.
     match client.index_for(&sorted).await {
-        Ok(_) if !may_omit => Ok(Some(sorted.sort)),
-        Ok(_) | Err(ClientError::Refused(_) | ClientError::Continuation(_)) => Ok(None),
+        Ok(_) => Ok(Some(sorted.sort)),
+        Err(ClientError::Refused(_) | ClientError::Continuation(_)) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -58,6 +58,9 @@ pub enum NodeVerb {
     Leave {
         /// Node name or id
         node: String,
+        /// Make all other nodes refuse it at once, as after a theft, and rebuild its replicas from theirs
+        #[arg(long)]
+        now: bool,
         #[command(flatten)]
         start: OpStart,
     },
@@ -154,7 +157,34 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
             let undo = command!("isxctl node undrain {}", name);
             run_op(env, &client, Goal::Drain { node, everything }, &start, Some(undo)).await
         }
-        NodeVerb::Leave { node, start } => {
+        NodeVerb::Leave { node, now: true, start } => {
+            let (node, name) = find(&node)?;
+            let expel = || Request::Order {
+                order: Order::Expel { node },
+                id: RequestId::random(),
+                dry_run: false,
+            };
+            client.request(expel()).await?;
+            if env.global.dry_run {
+                return env.print(&format!(
+                    "{name} can be expelled: every shard keeps a majority without it\n"
+                ));
+            }
+            env.type_name(&format!("expel {name} at once and for good"), &name)?;
+            client.request(expel()).await?;
+            env.say_in_any_format(&format!("{name} is expelled: the other nodes refuse it"));
+            run_op(env, &client, Goal::Leave { node }, &start, None)
+                .await
+                .map_err(|error| {
+                    let text = format!("{name} is expelled, but its replicas are not rebuilt: {}", error.text());
+                    let next = [
+                        command!("isxctl node add --replaces {}", name),
+                        command!("isxctl node leave {}", name),
+                    ];
+                    next.into_iter().fold(CtlError::new(exit::PARTLY, text), CtlError::next)
+                })
+        }
+        NodeVerb::Leave { node, start, .. } => {
             let (node, name) = find(&node)?;
             let undo = command!("isxctl node stay {}", name);
             run_op(env, &client, Goal::Leave { node }, &start, Some(undo)).await

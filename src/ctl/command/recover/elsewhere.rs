@@ -79,6 +79,10 @@ pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, al
     }
     env.say_even_if_quiet(report.text.trim_end());
     env.consent("restore this into the new cluster; the old nodes must never start again")?;
+    let erasures = match &backups {
+        Some(earlier) => earlier.erasures(&manifest.cluster).await?,
+        None => Vec::new(),
+    };
     let repository = Repository::open(to, &inputs.access, true, env.notifier()).await?;
     env.changes_here();
     Lock::during(&repository, Purpose::Backup, async |lock| {
@@ -89,6 +93,7 @@ pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, al
             bar.inc(1);
         }
         bar.finish_and_clear();
+        repository.add_erasures(&manifest.lineage(), erasures).await?;
         upload.finish(&manifest, lock).await
     })
     .await?;

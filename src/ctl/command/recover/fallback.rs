@@ -1,10 +1,12 @@
 //! Chooses the earlier backup from which a recovery in place takes the ranges that the survivors lack.
+use isx_protocol::erasure::Erasure;
 use isx_state::backup::in_place::Loss;
 use isx_state::backup::manifest::Manifest;
 use isx_state::backup::salvage::{Plan, Salvage};
 
 use super::sources::Wanted;
 use crate::backup::{Access, Repository};
+use crate::command::restore::exact::erased_note;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
@@ -50,7 +52,7 @@ impl Search<'_> {
     pub(super) async fn choose(
         self,
         env: &Environment,
-        cluster: &str,
+        (cluster, erasures): (&str, &[Erasure]),
         (loss, survivors): (&Loss, &[Salvage]),
     ) -> Result<Fallback, CtlError> {
         let (needs, latest) = (Needs::of(loss, survivors), &loss.overview.latest.backup);
@@ -85,6 +87,12 @@ impl Search<'_> {
                 return Err(CtlError::new(exit::NOT_FOUND, format!("{text}: {remedy}")));
             }
             env.say_in_any_format(&format!("warning: {text}, which is not used here"));
+        }
+        // The backup of an unfinished recovery has been through this.
+        if let Some((repository, found)) = backup.as_mut().filter(|(_, found)| found.id != *latest) {
+            let erasures = [erasures, &repository.erasures(cluster).await?].concat();
+            let erased = repository.leave_out(found, &erasures).await?;
+            erased_note(&erased).inspect(|note| env.say_in_any_format(note));
         }
         Ok(Fallback {
             chosen_for: needs,

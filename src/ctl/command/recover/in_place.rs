@@ -111,7 +111,10 @@ impl<'a> Damaged<'a> {
     async fn fallback(&self, loss: &Loss, survivors: &[Salvage]) -> Result<Rc<Fallback>, CtlError> {
         let chosen = match self.fallback.take().filter(|known| known.suffices(loss, survivors)) {
             Some(known) => known,
-            None => Rc::new(self.search.choose(self.env, &self.cluster, (loss, survivors)).await?),
+            None => {
+                let cluster = (self.cluster.as_str(), &self.link.erasures(0).await?[..]);
+                Rc::new(self.search.choose(self.env, cluster, (loss, survivors)).await?)
+            }
         };
         self.fallback.replace(Some(Rc::clone(&chosen)));
         Ok(chosen)

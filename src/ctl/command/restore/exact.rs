@@ -4,10 +4,11 @@ use serde_json::json;
 
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::error::Code;
+use isx_protocol::key::Position;
 use isx_protocol::shard_map::{Membership, restored_copies};
-use isx_state::backup::Survey;
 use isx_state::backup::manifest::{Manifest, Shard};
 use isx_state::backup::restore::{self, Restore};
+use isx_state::backup::{Survey, survey};
 
 use super::remaining;
 use crate::backup::{Link, PARALLEL, Repository};
@@ -165,22 +166,52 @@ fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String
     notes
 }
 
-/// Returns the parts of the configuration that the cluster has refused.
+/// Returns notes on what was not restored.
 pub(crate) async fn load(
     env: &Environment,
     link: &Link,
     repository: &Repository,
     manifest: &Manifest,
 ) -> Result<Vec<String>, CtlError> {
-    let restore = load_records(env, link, repository, manifest).await?;
+    // A restore that is continued must leave out the same records, so its list is the cluster's.
+    let is_continued = survey(link)
+        .await?
+        .restore
+        .is_some_and(|begun| begun.backup == manifest.source());
+    if !is_continued {
+        link.add_erasures(&repository.erasures(&manifest.cluster).await?)
+            .await?;
+    }
+    let mut manifest = manifest.clone();
+    let erased = repository.leave_out(&mut manifest, &link.erasures(0).await?).await?;
+    let restore = load_records(env, link, repository, &manifest).await?;
     let finished = restore.finish(&env.own_name()?.unwrap_or_default()).await;
-    finished.map_err(|error| {
+    let skipped = finished.map_err(|error| {
         unfinished(
             env,
             error.into(),
             "all data is loaded, and some shards may not serve yet",
         )
-    })
+    })?;
+    Ok(erased_note(&erased).into_iter().chain(skipped).collect())
+}
+
+const ERASED_NAMES_MAX: usize = 1_000;
+
+/// Names the entities, because the operator may have to enter a corrected one again.
+pub(crate) fn erased_note(erased: &[Position]) -> Option<String> {
+    let what = match erased.len() {
+        0 => return None,
+        1 => "1 entity that was".to_owned(),
+        count => format!("{count} entities that were"),
+    };
+    let names = Vec::from_iter(erased.iter().take(ERASED_NAMES_MAX).map(ToString::to_string)).join(", ");
+    let more = if erased.len() > ERASED_NAMES_MAX {
+        ", and more"
+    } else {
+        ""
+    };
+    Some(format!("left out: {what} erased after the backup: {names}{more}"))
 }
 
 pub(crate) fn unfinished(env: &Environment, error: CtlError, state: &str) -> CtlError {

@@ -9,7 +9,9 @@ pub(super) mod source;
 mod timer_copies;
 pub(super) mod timers;
 
+use crate::exit;
 use clap::{Args, Subcommand};
+use isx_protocol::erasure::Erasure;
 use isx_state::backup::manifest::Manifest;
 
 use super::backup::warn_if_misdated;
@@ -104,8 +106,25 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         error
     };
     let ended = if args.selection.only_missing || !args.selection.service.is_empty() {
-        let manifest = source::for_documents(env, &repository, &args, &cluster).await?;
+        let mut manifest = source::for_documents(env, &repository, &args, &cluster).await?;
+        if manifest.cluster != cluster && args.cluster.is_none() && args.backup.is_none() {
+            let text = format!(
+                "{} has no such backup of this cluster, {cluster}; its newest belongs to cluster {}; nothing was changed",
+                repository.name, manifest.cluster
+            );
+            return Err(CtlError::new(exit::REFUSED, text).next(env.again(&[], &["--cluster", &manifest.cluster])));
+        }
         check_cluster(&manifest).await?;
+        let mut erasures = link.erasures(0).await?;
+        if manifest.cluster != cluster {
+            erasures.extend(repository.erasures(&manifest.cluster).await?);
+        }
+        let services = &args.selection.service;
+        let is_selected = |erasure: &Erasure| services.is_empty() || services.contains(&erasure.service);
+        let erased = repository
+            .leave_out(&mut manifest, &Vec::from_iter(erasures.into_iter().filter(is_selected)))
+            .await?;
+        exact::erased_note(&erased).inspect(|note| env.say_in_any_format(note));
         warn_if_misdated(env, &manifest);
         documents::run(
             env,

@@ -20,7 +20,9 @@ pub(crate) fn steps(link: &Link, source_ca: Option<&str>, has_credentials: bool)
         }
     };
     let tokens = match has_credentials {
-        true => "repeat the changes of users, scopes, tokens and revocations that came after the last backup",
+        true => {
+            "repeat the erasures and the changes of users, scopes, tokens and revocations that came after the last backup"
+        }
         false => {
             "create the applications' tokens again, repeat `isxctl cert revoke`, and set any quotas and history: the backup lists none of them"
         }

@@ -1,5 +1,5 @@
 //! Chooses what a restore reads: a full backup, or a continuous backup as of some time.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::units::{SPAN_FORM, millis, parse_instant, parse_span};
@@ -99,15 +99,21 @@ pub(crate) async fn check_cluster(
 ) -> Result<(), CtlError> {
     check_named(repository, chosen, named)?;
     let name = &repository.name;
-    // Without continuous backups, the newest full backup wins, as in release 0.2.0.
-    let chains = repository.chains().await?;
-    if chosen == own || chains.is_empty() {
+    if chosen == own {
         return Ok(());
     }
+    let (chains, mut descents) = (repository.chains().await?, BTreeSet::new());
     let mut times = BTreeMap::<String, Vec<u64>>::new();
     for id in repository.ids().await? {
         // The loss of another backup must not prevent this restore.
         if let Ok(manifest) = repository.manifest(&id).await {
+            descents.extend(
+                manifest
+                    .catalog
+                    .ancestors
+                    .iter()
+                    .map(|ancestor| (ancestor.clone(), manifest.cluster.clone())),
+            );
             times.entry(manifest.cluster).or_default().push(manifest.cut_ms);
         }
     }
@@ -130,6 +136,11 @@ pub(crate) async fn check_cluster(
             timestamp(since_ms),
             timestamp(times[0])
         );
+        let descends = |ancestor: &str, cluster: &str| descents.contains(&(ancestor.to_owned(), cluster.to_owned()));
+        if named.is_none() && !descends(other, chosen) && !descends(chosen, other) {
+            let text = format!("{both}; neither was restored from the other, so choose one with --cluster");
+            return Err(CtlError::new(exit::REFUSED, text));
+        }
         let is_later = times.iter().any(|&other_ms| other_ms > since_ms);
         // The frozen source of a promotion keeps storing rounds, so the latest time need not have the latest data.
         if named.is_none() && is_later && times[0] <= time_ms {

@@ -11,13 +11,11 @@ use crate::render::shell::command;
 use crate::render::text::{size, timestamp};
 use isx_client::{Client, ClientError};
 use isx_protocol::ask;
+use isx_protocol::edit::{Edit, Values};
 use isx_protocol::error::Code;
 use isx_protocol::history::wire::HistorySearch;
-use isx_protocol::id::RequestId;
 use isx_protocol::key::KeyRange;
-use isx_protocol::operator::Order;
-use isx_protocol::quota::{HistoryLimit, QuotaChange, QuotaStatus};
-use isx_protocol::request::Request;
+use isx_protocol::quota::{HistoryLimit, QuotaStatus};
 use isx_protocol::units::{RETENTION, instant_text, millis, parse_size};
 
 const POLL: Duration = Duration::from_millis(100);
@@ -89,13 +87,9 @@ impl HistoryChange {
         old.iter().zip(new).any(|(&old, new)| new < old)
     }
 
-    pub(super) fn request(&self, service: &str) -> Option<Request> {
-        let (service, limit) = (service.to_owned(), self.new);
-        (self.old != self.new).then(|| Request::Order {
-            order: Order::SetQuota(QuotaChange::History { service, limit }),
-            id: RequestId::random(),
-            dry_run: false,
-        })
+    pub(super) fn edit(&self, service: &str) -> Option<Edit> {
+        let (seen, wanted) = (self.old, self.new);
+        (seen != wanted).then(|| Edit::History(service.to_owned(), Values { seen, wanted }))
     }
 
     /// Waits until every shard has the setting, so that it holds for each write after the command.

@@ -5,9 +5,6 @@ use std::str::FromStr;
 use crate::error::CtlError;
 use isx_client::Client;
 use isx_protocol::ask;
-use isx_protocol::id::RequestId;
-use isx_protocol::operator::Order;
-use isx_protocol::request::Request;
 use isx_protocol::units::{RETENTION, millis, span_text};
 
 /// How long a deleted entity is kept; `None` is for ever. Unit: ms.
@@ -35,16 +32,5 @@ impl fmt::Display for ReclaimAfter {
 impl ReclaimAfter {
     pub(super) async fn of(client: &Client, service: &str) -> Result<Self, CtlError> {
         Ok(Self(client.request(ask::retention()).await?.of(service)))
-    }
-
-    pub(super) fn request(self, service: &str) -> Request {
-        Request::Order {
-            order: Order::SetRetention {
-                service: service.to_owned(),
-                after_ms: self.0,
-            },
-            id: RequestId::random(),
-            dry_run: false,
-        }
     }
 }

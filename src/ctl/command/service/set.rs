@@ -4,6 +4,7 @@ use clap::Args;
 use super::drop::indexes_of;
 use super::history::{self, HistoryChange, Setting};
 use super::retention::ReclaimAfter;
+use crate::command::settings::send_edits;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -16,6 +17,7 @@ use crate::operation::watch::{ops, watch};
 use crate::render::shell::command;
 use crate::render::text::size;
 use isx_client::Client;
+use isx_protocol::edit::{Edit, Values};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{KeyOrder, even_hashes};
 use isx_protocol::op::{Goal, OpAction, Scope};
@@ -92,14 +94,17 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         let old = ReclaimAfter::of(&client, name).await?;
         if old != new {
             text += &format!("{name} reclaim-after  {old} -> {new}\n");
-            ask(&client, retention.insert(new.request(name)).clone()).await?;
+            retention = Some(Edit::ReclaimAfter(
+                name.to_owned(),
+                Values {
+                    seen: old.0,
+                    wanted: new.0,
+                },
+            ));
         }
     }
     let history = HistoryChange::resolve(&client, name, args.keep_history, args.history_max).await?;
-    let history_request = history.as_ref().and_then(|change| change.request(name));
-    if let Some(request) = &history_request {
-        ask(&client, request.clone()).await?;
-    }
+    let history_edit = history.as_ref().and_then(|change| change.edit(name));
     text.extend(history.as_ref().and_then(|change| change.text(name)));
     if text.is_empty() {
         // An earlier command may have stored the setting, and failed while it waited.
@@ -108,15 +113,11 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         }
         return env.print("nothing to change\n");
     }
-    let request = Request::SetService {
-        name: name.to_owned(),
-        replicas,
-        sizes,
-        id: RequestId::random(),
-        dry_run: false,
-    };
+    let (seen, wanted) = ((service.replicas, service.sizes), (replicas, sizes));
+    let own = Edit::Service(name.to_owned(), Values { seen, wanted });
+    let edits = Vec::from_iter(history_edit.iter().chain(&retention).cloned().chain([own]));
     // All of it is tried before the operator is asked.
-    ask(&client, request.clone()).await?;
+    send_edits(&client, &edits).await?;
     let because = format!("presplit of {name}");
     let start = async |shard: ShardId, at: &[String]| {
         let goal = Goal::Split { shard, at: at.to_vec() };
@@ -145,7 +146,7 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
     // More copies and more history cost room, and nothing is lost by them.
     let discards = history.as_ref().is_some_and(HistoryChange::discards);
     match (
-        !discards && (replicas > service.replicas || replicas == service.replicas && history_request.is_some()),
+        !discards && (replicas > service.replicas || replicas == service.replicas && history_edit.is_some()),
         sizes == service.sizes && cuts.is_empty() && retention.is_none(),
     ) {
         (true, true) => env.agreed(),
@@ -161,9 +162,7 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
     if replicas != service.replicas {
         cancel_overridden(env, &client, name, replicas).await?;
     }
-    for request in [request].into_iter().chain(retention).chain(history_request) {
-        ask(&client, request).await?;
-    }
+    send_edits(&client, &edits).await?;
     if let Some(change) = &history {
         change.wait(&client, name).await?;
     }

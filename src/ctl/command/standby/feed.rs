@@ -109,7 +109,7 @@ async fn newer_backup_of_source(repository: &Repository, chain: &Chain) -> Resul
 }
 
 /// Repeats work that a split, an election or a restart can interrupt.
-pub(super) async fn patiently<T>(
+pub(crate) async fn patiently<T>(
     link: &Link,
     mut work: impl AsyncFnMut() -> Result<T, WireError>,
 ) -> Result<T, WireError> {

@@ -1,10 +1,13 @@
 //! `isxctl standby`: keeps an empty cluster at the latest second of a continuous backup, and promotes it.
+mod abort;
 mod feed;
 mod follow;
 mod handover;
 mod promote;
 
 use clap::Subcommand;
+
+pub(super) use self::feed::patiently;
 
 use crate::environment::{Ended, Environment};
 
@@ -16,11 +19,14 @@ pub enum StandbyCommand {
     Follow(follow::FollowArgs),
     /// Apply the last changes, and let the standby serve
     Promote(promote::PromoteArgs),
+    /// Let a retired cluster serve again, if its successor will not
+    Abort(abort::AbortArgs),
 }
 
 pub(crate) async fn run(env: &Environment, command: StandbyCommand) -> Ended {
     match command {
         StandbyCommand::Follow(args) => follow::run(env, &args).await,
+        StandbyCommand::Abort(args) => abort::run(env, &args).await,
         StandbyCommand::Promote(args) => promote::run(env, &args).await,
     }
 }

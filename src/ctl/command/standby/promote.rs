@@ -5,18 +5,18 @@ use tokio::time::{Instant, sleep};
 
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::standby::{StandbyState, StandbyStep};
-use isx_protocol::units::FREEZE;
 use isx_state::backup::follow::standby;
 use isx_state::backup::manifest::Catalog;
+use isx_state::backup::retirement;
 
 use super::feed::{Feed, POLL_EVERY, chain_of, look_up, newer_full_backup, patiently};
-use super::handover::{Handover, find_thawed};
+use super::handover::Handover;
 use crate::backup::{Access, Chain, Link, Repository};
 use crate::command::restore::remaining;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::render::text::{span, timestamp};
+use crate::render::text::timestamp;
 use crate::signals::{Signals, ignore_hangups};
 
 #[derive(Debug, Clone, Args)]
@@ -26,7 +26,7 @@ pub struct PromoteArgs {
     from: Option<String>,
     #[command(flatten)]
     access: Access,
-    /// Freeze the source cluster, which this context reaches, and wait for its last write
+    /// Retire the source cluster, which this context reaches, and wait for its last write
     #[arg(long, value_name = "CONTEXT", conflicts_with = "as_is")]
     planned: Option<String>,
     /// Promote the data that the standby has, without reading a destination
@@ -56,10 +56,22 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
         env.changes_here();
         ignore_hangups()?;
         let (mut signals, chain) = (Signals::catch()?, chain_of(&state));
-        if let Some((handover, repository)) = handover.zip(repository.as_ref()) {
-            handover
-                .freeze_and_wait(env, (repository, &chain), &mut signals)
-                .await?;
+        match (handover, repository.as_ref().filter(|_| is_loading)) {
+            (Some(handover), Some(repository)) => {
+                handover
+                    .retire_and_wait(env, (repository, &chain), &mut signals)
+                    .await?
+            }
+            (None, Some(repository)) => {
+                let own = link.client.cluster().to_string();
+                repository.set_successor(&chain.cluster, &own).await.map_err(|mut error| {
+if error.exit == exit::NOT_ALLOWED {
+error.message += "; a promotion must record itself there. Without that right, run `standby follow --once` and promote with --as-is";
+}
+error
+})?
+            }
+            (_, None) => {}
         }
         let promoted = async {
             if is_loading {
@@ -75,7 +87,7 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
             text.extend(
                 args.planned
                     .iter()
-                    .map(|context| format!(", and {context} is still frozen")),
+                    .map(|context| format!(", and {context} is still retired")),
             );
             CtlError::new(error.exit, text).next(env.again(&[], &[]))
         })?;
@@ -84,46 +96,26 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     let state = record.map_or(state, |(_, state)| state);
     link.client.close().await;
     let (time, is_promoted) = (timestamp(state.time_ms), was_done || !env.global.dry_run);
-    let (mut frozen, mut code) = (args.planned.as_deref().filter(|_| !was_done), exit::OK);
-    if let Some(context) = frozen.filter(|_| is_promoted) {
-        match find_thawed(env, context).await {
-            Ok(None) => {}
-            Ok(Some(shard)) => {
-                let text =
-                    format!("warning: {shard} of {context} is not frozen, so this cluster may lack its last writes");
-                env.say_in_any_format(&text);
-                (frozen, code) = (None, exit::PARTLY);
-            }
-            Err(error) => {
-                let why = error.message;
-                env.say_in_any_format(&format!(
-                    "warning: cannot tell whether {context} is still frozen: {why}"
-                ));
-                frozen = None;
-            }
-        }
-    }
-    let remaining = remaining_steps(&link, frozen, &state, &own.catalog);
+    let remaining = remaining_steps(&link, args.planned.as_deref(), &state, &own.catalog);
     let mut text = match (was_done, is_promoted) {
         (true, _) => format!("the standby was already promoted, with the data of {time}\n"),
         (false, true) => format!("promoted  with the data of {time}; the cluster is serving\n"),
-        (false, false) => format!("the standby has the data of {time}, and can be promoted\n"),
+        (false, false) if args.as_is => format!("the standby has the data of {time}, and can be promoted\n"),
+        (false, false) => format!("the standby has the data of {time}, and can be promoted; that retires its source\n"),
     };
     if !was_done {
         text += &remaining::lines(&remaining);
     }
     let document =
         json!({"schema": "isx.standby.promote/1", "time": time, "promoted": is_promoted, "remaining": remaining});
-    env.print_either(&document, &text).map(|_| code)
+    env.print_either(&document, &text)
 }
 
-fn remaining_steps(link: &Link, frozen: Option<&str>, state: &StandbyState, catalog: &Catalog) -> Vec<String> {
-    let source = match frozen {
-        Some(context) => format!(
-            "stop the nodes and the collector of {context}, whose freeze ends in {}",
-            span(FREEZE.most_ms)
-        ),
-        None => "keep applications and workers away from the old cluster, and stop its nodes".to_owned(),
+fn remaining_steps(link: &Link, retired: Option<&str>, state: &StandbyState, catalog: &Catalog) -> Vec<String> {
+    let source = match retired {
+        Some(context) => format!("stop the nodes and the collector of {context}, which is retired"),
+        None => "unless this is a drill, keep applications and workers away from the old cluster, and stop its nodes"
+            .to_owned(),
     };
     let mut steps = [vec![source], remaining::steps(link, state.ca.as_deref(), true)].concat();
     let services = catalog.services.iter();
@@ -145,12 +137,14 @@ fn remaining_steps(link: &Link, frozen: Option<&str>, state: &StandbyState, cata
 async fn prepare<'a>(
     env: &Environment,
     args: &'a PromoteArgs,
-    link: &Link,
+    link: &'a Link,
     repository: Option<&Repository>,
     state: &StandbyState,
 ) -> Result<Option<Handover<'a>>, CtlError> {
     let chain = chain_of(state);
     if let Some(repository) = repository {
+        let successor = repository.successor(&chain.cluster).await?;
+        retirement::check_successor(successor.as_ref(), &link.client.cluster().to_string())?;
         check_destination(env, link, repository, &chain).await?;
         // A planned promotion waits for rounds that are newer than any full backup.
         if args.planned.is_none()
@@ -170,16 +164,16 @@ async fn prepare<'a>(
         wait_for_cut(link, |now| now.is_whole() || now.reached > state.reached).await?;
     }
     let handover = match &args.planned {
-        Some(context) => Some(Handover::prepare(env, context, &chain, state.is_promoting).await?),
+        Some(context) => Some(Handover::prepare(env, context, &chain, link).await?),
         None => None,
     };
     env.consent(&match &args.planned {
-        Some(context) => format!("freeze {context}, and promote this standby in its place"),
+        Some(context) => format!("retire {context}, and promote this standby in its place"),
         None if args.as_is => format!(
             "promote this standby with its data of {}, and give up all later writes",
             timestamp(state.time_ms)
         ),
-        None => "promote this standby, and give up the writes that have not reached the destination".to_owned(),
+        None => "promote this standby, retire its source if that still runs, and give up the writes that have not reached the destination".to_owned(),
     })?;
     Ok(handover)
 }
@@ -194,6 +188,7 @@ async fn apply_last_cut(
     let (own, record) = look_up(link).await?;
     if let Some((repository, record)) = repository.zip(record) {
         let caught_up = async {
+            link.add_erasures(&repository.erasures(&chain.cluster).await?).await?;
             let last = repository.last_round(chain).await?.unwrap_or(0);
             Feed::resume(env, (link, own), repository, record)
                 .await?

@@ -9,19 +9,24 @@ use crate::turn::turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::Message;
-use isx_protocol::quota::{HistoryUsage, QuotaStatus, Usage};
+use isx_protocol::quota::{HistorySample, HistoryUsage, QuotaStatus, Usage};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
 /// The last size and history that each shard's leader has reported to this node, while it leads the directory.
 #[derive(Debug, Default)]
-pub(crate) struct ShardSizes(BTreeMap<ShardId, u64>, BTreeMap<ShardId, HistoryUsage>);
+pub(crate) struct ShardSizes(
+    BTreeMap<ShardId, u64>,
+    BTreeMap<ShardId, HistoryUsage>,
+    BTreeMap<ShardId, HistorySample>,
+);
 
 impl Control {
     /// Accompanies each report. It sends nothing until a quota is set.
     pub(super) fn report_usage(&mut self, group: &mut ShardGroup, directory: Option<NodeId>, effects: &mut Effects) {
         let (shards, demand) = (group.quota_usage(), group.cluster.quotas.demand(group.clock.now));
-        let history = group.history_usage();
+        let (history, samples) = (group.history_usage(), group.history_samples());
         let mut status = self.add_up(group, &shards);
+        self.shard_sizes.2.extend(samples.iter().cloned());
         self.add_up_history(group, &history, status.as_mut());
         if status.is_none() && shards.is_empty() && history.is_empty() && demand.is_empty() {
             return;
@@ -35,8 +40,8 @@ impl Control {
                 None if has_relays && directory != Some(node) => Vec::new(),
                 None => demand.clone(),
             };
-            let (shards, history) = if directory == Some(node) {
-                (shards.clone(), history.clone())
+            let (shards, history, history_samples) = if directory == Some(node) {
+                (shards.clone(), history.clone(), samples.clone())
             } else {
                 Default::default()
             };
@@ -48,6 +53,7 @@ impl Control {
                         shards,
                         demand,
                         history,
+                        history_samples,
                     })),
                 );
             }
@@ -103,6 +109,7 @@ impl Control {
         status: Option<&mut QuotaStatus>,
     ) {
         let mut reported = std::mem::take(&mut self.shard_sizes.1);
+        let mut samples = std::mem::take(&mut self.shard_sizes.2);
         let Some(status) = status else { return };
         reported.extend(own.iter().copied());
         for service in status.quotas.history.keys() {
@@ -117,6 +124,15 @@ impl Control {
             if let Some(total) = total.filter(|_| parts.iter().all(Option::is_some)) {
                 status.history.insert(service.clone(), total);
             }
+            if let Some(excess) = status.history_excess(service) {
+                // A shard without a sample covers nothing, so no history goes before all have one.
+                let occupied = parts.iter().flatten().filter(|(_, usage)| usage.bytes > 0);
+                let own =
+                    Vec::from_iter(occupied.map(|(shard, _)| (*shard, samples.remove(shard).unwrap_or_default())));
+                let cut_ms = HistorySample::cut(own.iter().map(|(_, sample)| sample), excess);
+                status.history_cuts.insert(service.clone(), cut_ms);
+                self.shard_sizes.2.extend(own);
+            }
         }
     }
 
@@ -125,6 +141,7 @@ impl Control {
         if group.shards.lead_directory() {
             self.shard_sizes.0.extend(usage.shards.iter().copied());
             self.shard_sizes.1.extend(usage.history.iter().copied());
+            self.shard_sizes.2.extend(usage.history_samples.iter().cloned());
         }
     }
 }

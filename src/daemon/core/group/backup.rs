@@ -147,6 +147,16 @@ impl ShardGroup {
             (ShardStep::HoldAll { .. } | ShardStep::CutAll { .. }, _) => {
                 return Err(WireError::new(Code::BadRequest, "not a step of one shard"));
             }
+            (ShardStep::SetRetired(_), _) if !replica.apply_level().retires_shards() => {
+                return Err(later(
+                    Code::Busy,
+                    format!("{shard} has not reached the cluster's feature level yet"),
+                ));
+            }
+            (&ShardStep::SetRetired(is_retired), _) => Command::SetRetired {
+                epoch: *epoch,
+                is_retired,
+            },
             (ShardStep::Barrier, _) => {
                 // No journal has this number, and even a frozen shard takes the command.
                 Command::Journal(JournalCommand::Trim {

@@ -6,6 +6,7 @@ use isx_protocol::reclaim::Retention;
 
 use super::ShardGroup;
 use crate::effect::Effects;
+use crate::replica::Replica;
 use isx_state::rows::{State, StateError};
 
 #[derive(Debug, Default)]
@@ -29,6 +30,7 @@ impl ShardGroup {
     pub(crate) fn plan_cleanups(&mut self, shards: &BTreeSet<ShardId>) {
         for &shard in shards {
             let history = self.history_bounds(shard);
+            self.shards.replicas.get_mut(&shard).map(Replica::plan_entry_removal);
             if let Some(replica) = self.shards.replicas.get_mut(&shard)
                 && replica.plan_cleanup(
                     self.cleanups.retention.of(replica.shard.range.service()),

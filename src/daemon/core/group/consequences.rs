@@ -115,6 +115,7 @@ impl ShardGroup {
     fn take_delta(&mut self, replica: &mut Replica, entry: &Committed, mut delta: Delta, effects: &mut Effects) {
         for change in &delta.changes {
             replica.gaps.get_mut().changed(&change.position, change.deleted);
+            replica.queue_deleted_entry(change);
         }
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
         self.learn_inboxes(replica, std::mem::take(&mut delta.inboxes));

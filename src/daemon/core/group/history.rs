@@ -4,8 +4,13 @@
 use super::ShardGroup;
 use crate::replica::Replica;
 use crate::replica::history::HistoryBounds;
-use isx_protocol::id::ShardId;
-use isx_protocol::quota::{HistoryUsage, Quotas};
+use isx_protocol::erasure::Cursor;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
+use isx_protocol::key::Position;
+use isx_protocol::level;
+use isx_protocol::quota::{HistorySample, HistoryUsage, Quotas};
+use isx_protocol::released::ApplyLevel;
 use isx_state::history::HistoryCommand;
 use isx_state::time::Span;
 
@@ -62,6 +67,40 @@ impl ShardGroup {
         true
     }
 
+    /// The command for the step of an erasure that `resume` names.
+    pub(super) fn erasure_step(
+        &self,
+        shard: ShardId,
+        (entity, resume): (Position, &[u8]),
+        (id, user): (RequestId, String),
+    ) -> Result<HistoryCommand, WireError> {
+        if !ApplyLevel::of(self.cluster.levels.progress().active).erases_copies() {
+            return Err(level::not_finalized("erasing"));
+        }
+        let has_level = match self.cluster.directory.as_ref().filter(|_| shard == DIRECTORY_SHARD) {
+            Some(directory) => directory.apply_level().erases_copies(),
+            None => self
+                .shards
+                .replicas
+                .get(&shard)
+                .is_some_and(|replica| replica.apply_level().erases_copies()),
+        };
+        if !has_level {
+            return Err(WireError::new(
+                Code::Busy,
+                format!("{shard} has not reached the cluster's feature level yet"),
+            ));
+        }
+        let invalid = || WireError::new(Code::BadRequest, "the erasure cannot be continued; start it again");
+        let cursor = Cursor::decode(resume).ok_or_else(invalid)?.into();
+        Ok(HistoryCommand::Erasure {
+            entity,
+            cursor,
+            id,
+            user,
+        })
+    }
+
     pub(super) fn history_bounds(&self, shard: ShardId) -> HistoryBounds {
         let replica = self
             .shards
@@ -71,9 +110,20 @@ impl ShardGroup {
         let service = replica.map(|replica| replica.shard.range.service());
         let sizes = service.and_then(|service| Some(self.cluster.map.services.get(service)?.sizes));
         HistoryBounds {
-            shortened_ms: service.and_then(|service| self.cluster.quotas.status().shortened_ms(service)),
+            cut_ms: service.and_then(|service| self.cluster.quotas.status().history_cuts.get(service).copied()),
+            wall_ms: self.clock.wall_ms,
             entity_bytes: (sizes.map_or(u64::MAX, |sizes| sizes.split_bytes) / 2).max(ENTITY_BYTES_MIN),
         }
+    }
+
+    /// The samples of the shards that this node leads, in the services whose history is too large.
+    pub(crate) fn history_samples(&self) -> Vec<(ShardId, HistorySample)> {
+        let services = &self.cluster.quotas.status().history_cuts;
+        if services.is_empty() {
+            return Vec::new();
+        }
+        let led = (self.shards.leaders()).filter(|replica| services.contains_key(replica.shard.range.service()));
+        Vec::from_iter(led.filter_map(|replica| Some((replica.shard.id, replica.history_sample(self.clock)?))))
     }
 
     /// The history of the shards that this node leads, in the services that keep one.

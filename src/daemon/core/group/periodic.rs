@@ -86,7 +86,8 @@ impl ShardGroup {
     /// Does the upkeep that is due once per report.
     pub(crate) fn tend_replicas(&mut self, effects: &mut Effects) {
         let now = self.clock.now;
-        self.schemas.tend(&self.cluster.map, &mut self.shards, now);
+        self.schemas
+            .tend(&self.cluster.map, self.config.conducts, &mut self.shards, now);
         self.tend_history();
         let told = self.cluster.registry.told();
         self.shards.find_condemned(told, &self.cluster.map);

@@ -24,7 +24,6 @@ use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::trace::TraceParent;
 use isx_state::command::{Command, WriteCommand};
 use isx_state::directory::DirectoryCommand;
-use isx_state::history::HistoryCommand;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::State;
 use isx_state::shape::{split, unseal};
@@ -315,7 +314,7 @@ impl ShardGroup {
             let finds_split =
                 principal.role == Role::Node && replica.is_standby() && matches!(request, Request::List { .. });
             let mut restoring =
-                freeze::restoring(&replica.shard).filter(|_| request.call().kind != Kind::Shard && !finds_split);
+                freeze::closed(&replica.shard).filter(|_| request.call().kind != Kind::Shard && !finds_split);
             if let Some(error) = restoring.as_mut().filter(|_| replica.is_standby()) {
                 error.text = "this cluster is a standby, and serves nothing until it is promoted".to_owned();
             }
@@ -333,7 +332,12 @@ impl ShardGroup {
         if matches!(&request, Request::Write { write, dry_run: false, .. } if matches!(write.change, Change::Inbox(_)))
         {
             // A schema that has just arrived must precede the first call of its handler.
-            self.schemas.tend(&self.cluster.map, &mut self.shards, self.clock.now);
+            self.schemas.tend(
+                &self.cluster.map,
+                self.config.conducts,
+                &mut self.shards,
+                self.clock.now,
+            );
         }
         if self.query_inbox(shard, waiting, &request, state, effects) {
             return;
@@ -350,15 +354,10 @@ impl ShardGroup {
                 key,
                 resume,
                 id,
-            } => {
-                let command = HistoryCommand::Erase {
-                    entity: Position::new(&service, &key),
-                    resume,
-                    id,
-                    user: principal.name,
-                };
-                self.shards.propose(shard, Command::History(command), waiting)
-            }
+            } => match self.erasure_step(shard, (Position::new(&service, &key), &resume), (id, principal.name)) {
+                Ok(command) => self.shards.propose(shard, Command::History(command), waiting),
+                Err(error) => self.reply(waiting, Response::Error(error), None, None, effects),
+            },
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
             Request::BackupShard { .. } => {
                 if let Some(result) = self.backup_step(shard, waiting, request, effects).transpose() {

@@ -1,11 +1,13 @@
 //! A leader's background scans. One finds [gaps](super::gaps) before a listing meets them, one nominates rows for
 //! [reclaiming](isx_state::entity::document::reclaim), and one trims [history](super::history). All live in memory, and a new leader starts them again.
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use isx_protocol::id::{Epoch, RequestId};
-use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
-use isx_protocol::reclaim::Residue;
+use isx_protocol::key::{KeyRange, Position, RowKind, row_key, split_row_key};
+use isx_protocol::reclaim::{INDEX_RETENTION_MS, Residue};
+use isx_protocol::schema::index;
 
 use super::Replica;
 use super::history::{HistoryBounds, Trimming};
@@ -14,6 +16,8 @@ use isx_state::budget::Budgeted;
 use isx_state::command::Command;
 use isx_state::entity::document::packing::decode_head;
 use isx_state::entity::document::reclaim::Criteria;
+use isx_state::entity::messages::index_updates::is_entry;
+use isx_state::entity::write::context::Noted;
 use isx_state::entity::write::machine::BUCKET_MS;
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Clock, Span, Time};
@@ -29,6 +33,10 @@ const STEP_ROWS: usize = 1_000;
 pub(super) const INTERVAL_MS_MAX: u64 = 3_600_000;
 /// A pass is followed by a rest of 1 ms for each so many bytes that it read in vain.
 const BYTES_PER_REST_MS: usize = 2 << 10;
+/// The most deleted entries that a leader queues. A pass finds the others, and those of earlier leaders.
+const QUEUED_ENTRIES_MAX: usize = 100_000;
+/// The interval between two such passes. Unit: ms.
+const INDEX_INTERVAL_MS: u64 = 15_000;
 pub(super) const PROPOSAL_TIMEOUT: Span = Span::secs(2);
 
 #[derive(Debug, Default)]
@@ -36,6 +44,11 @@ pub(super) struct Cleanup {
     valid_for: (u64, Epoch),
     gap_search: Option<Position>,
     pass: Option<Pass>,
+    /// The index entries that this leader has seen deleted, each with its time. Unit: ms since 1970.
+    deleted_entries: VecDeque<(u64, Position)>,
+    may_have_due_entries: bool,
+    /// The log index of the last proposal from that queue, at the earliest.
+    entries_proposed: u64,
     /// The interval to the next pass counts from here.
     rested: Time,
     /// Only a shard with history has this.
@@ -78,7 +91,14 @@ impl Replica {
             deleted, with_requests, ..
         } = self.residue();
         let has_waited = |ms: u64| now >= self.cleanup.rested + Span::millis(ms);
-        let has_deleted = deleted > 0 && retention_ms.is_some_and(|ms| has_waited((ms / 4).min(INTERVAL_MS_MAX)));
+        let queued = self.cleanup.deleted_entries.len();
+        let interval_ms = match index::parts(self.shard.range.service()) {
+            Some(_) => Some(INDEX_INTERVAL_MS),
+            None => retention_ms.map(|ms| (ms / 4).min(INTERVAL_MS_MAX)),
+        };
+        let has_deleted = deleted > queued as i64
+            && !self.is_to_apply(self.cleanup.entries_proposed)
+            && interval_ms.is_some_and(has_waited);
         if has_deleted || with_requests > 0 && has_waited(BUCKET_MS) {
             self.cleanup.pass.get_or_insert_with(|| Pass {
                 next: start.0.clone(),
@@ -89,9 +109,64 @@ impl Replica {
         self.is_cleaning_up()
     }
 
+    /// Lets the next step look for deleted index entries that are due.
+    pub(crate) fn plan_entry_removal(&mut self) {
+        self.cleanup.may_have_due_entries = !self.cleanup.deleted_entries.is_empty();
+    }
+
+    /// Queues a change for reclaiming if it deletes an index entry, which spares the leader a pass over the shard.
+    pub(crate) fn queue_deleted_entry(&mut self, change: &Noted) {
+        if change.deleted
+            && self.is_leader()
+            && is_entry(&change.position)
+            && self.cleanup.deleted_entries.len() < QUEUED_ENTRIES_MAX
+        {
+            self.cleanup
+                .deleted_entries
+                .push_back((change.wall_ms, change.position.clone()));
+        }
+    }
+
+    fn reclaim_due_entries(&mut self, clock: Clock) {
+        let (deleted_before_ms, queue) = (
+            clock.wall_ms.saturating_sub(INDEX_RETENTION_MS),
+            &mut self.cleanup.deleted_entries,
+        );
+        let due = queue
+            .iter()
+            .take(STEP_ROWS)
+            .take_while(|(wall_ms, _)| *wall_ms < deleted_before_ms)
+            .count();
+        let rows = Vec::from_iter(queue.drain(..due).map(|(_, entry)| row_key(&entry, RowKind::Head, &[])));
+        self.cleanup.may_have_due_entries = due == STEP_ROWS;
+        if due > 0 {
+            self.propose_reclaim(rows, deleted_before_ms, clock.now);
+            self.cleanup.entries_proposed = self.last_index() + 1;
+        }
+    }
+
+    fn propose_reclaim(&mut self, rows: Vec<Bytes>, deleted_before_ms: u64, now: Time) {
+        let waiting = Waiting {
+            waiter: Waiter::Own,
+            deadline: now + PROPOSAL_TIMEOUT,
+            id: RequestId(0),
+        };
+        self.propose(
+            Command::Reclaim {
+                rows,
+                deleted_before_ms,
+            },
+            waiting,
+        );
+        self.uncount_request();
+    }
+
     pub(crate) fn is_cleaning_up(&self) -> bool {
         let is_trimming = self.cleanup.trimming.as_deref().is_some_and(Trimming::is_running);
-        self.cleanup.gap_search.is_some() || self.cleanup.pass.is_some() || is_trimming
+        self.cleanup.gap_search.is_some()
+            || self.cleanup.pass.is_some()
+            || is_trimming
+            || self.cleanup.may_have_due_entries
     }
 
     /// Does one step of each running scan.
@@ -102,6 +177,7 @@ impl Replica {
         state: &dyn State,
     ) -> Result<(), StateError> {
         self.trim(clock, state)?;
+        self.reclaim_due_entries(clock);
         if let Some(start) = self.cleanup.gap_search.take() {
             let (range, mut recent) = (
                 KeyRange {
@@ -144,19 +220,7 @@ impl Replica {
             pass.wasted_bytes += criteria.remove_held_by_history(&mut rows, state)?;
         }
         if !rows.is_empty() {
-            let waiting = Waiting {
-                waiter: Waiter::Own,
-                deadline: clock.now + PROPOSAL_TIMEOUT,
-                id: RequestId(0),
-            };
-            self.propose(
-                Command::Reclaim {
-                    rows,
-                    deleted_before_ms,
-                },
-                waiting,
-            );
-            self.uncount_request();
+            self.propose_reclaim(rows, deleted_before_ms, clock.now);
             pass.proposed = self.last_index() + 1;
         }
         self.cleanup.rested = clock.now + Span::millis((pass.wasted_bytes / BYTES_PER_REST_MS) as u64);

@@ -1,6 +1,6 @@
 //! Decides when a leader [trims](isx_state::history::trim) its shard's history, and proposes what each step finds.
 use isx_protocol::id::RequestId;
-use isx_protocol::quota::HistoryUsage;
+use isx_protocol::quota::{HistorySample, HistoryUsage};
 use isx_state::command::Command;
 use isx_state::history::trim::{Limits, Pass};
 use isx_state::history::{HistoryCommand, HistoryTrim};
@@ -13,14 +13,20 @@ use crate::waiting::{Waiter, Waiting};
 
 /// A pass starts when the oldest row is overdue by this fraction of the retention.
 const OVERDUE_FRACTION: u64 = 4;
+/// A pass samples about so many rows.
+const SAMPLED_ROWS: u64 = 256;
+/// A time changes by up to this much on its way to the wall clock and back. Unit: ms.
+const CLOCK_JITTER_MS: u64 = 1_000;
 /// An idle shard with history logs its time at most this often, and at least every [`INTERVAL_MS_MAX`]. Unit: ms.
 const CLOCK_INTERVAL_MS_MIN: u64 = 60_000;
 
 /// What a shard's service allows beyond the retention that the shard itself stores.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HistoryBounds {
-    /// See [`isx_protocol::quota::QuotaStatus::shortened_ms`].
-    pub(crate) shortened_ms: Option<u64>,
+    /// See [`isx_protocol::quota::QuotaStatus::history_cuts`].
+    pub(crate) cut_ms: Option<u64>,
+    /// The wall clock. Unit: ms since 1970.
+    pub(crate) wall_ms: u64,
     /// Unit: bytes.
     pub(crate) entity_bytes: u64,
 }
@@ -34,6 +40,8 @@ pub(super) struct Trimming {
     proposed: u64,
     /// What the last complete pass left: [`Pass::oldest_ms`], and the size of the history.
     last: Option<(u64, u64)>,
+    /// That pass's [`Pass::sample`].
+    sample: HistorySample,
     /// When the leader first looked at the history.
     since: Option<Time>,
     /// A restart loses the time since the last log entry. Without such entries, the rows of an idle shard might never expire.
@@ -57,14 +65,18 @@ impl Replica {
         };
         let ((now_ms, unlogged), is_behind) = (self.clock_now(now), self.is_behind_its_term());
         let trimming = self.cleanup.trimming.get_or_insert_default();
-        let shortened_ms = bounds.shortened_ms.filter(|&ms| ms < history.keep_ms);
+        let cut_ms = bounds
+            .cut_ms
+            .map(|cut_ms| (now_ms + cut_ms).saturating_sub(bounds.wall_ms));
         let slack_ms = history.keep_ms / OVERDUE_FRACTION;
         let waited_ms = now.since(*trimming.since.get_or_insert(now)).as_millis();
         let has_old_rows = match trimming.last {
             Some((oldest_ms, _)) => {
-                now_ms.saturating_sub(oldest_ms) >= shortened_ms.unwrap_or(history.keep_ms + slack_ms)
+                // The cut cannot pass the end of the sample, which a new pass renews.
+                let holds_up = |cut_ms: u64| oldest_ms < cut_ms || trimming.sample.until_ms <= cut_ms + CLOCK_JITTER_MS;
+                now_ms.saturating_sub(oldest_ms) >= history.keep_ms + slack_ms || cut_ms.is_some_and(holds_up)
             }
-            None => shortened_ms.is_some() || waited_ms >= slack_ms.min(INTERVAL_MS_MAX),
+            None => cut_ms.is_some() || waited_ms >= slack_ms.min(INTERVAL_MS_MAX),
         };
         let left_bytes = trimming.last.map_or(0, |(_, bytes)| bytes);
         let may_have_large_entity = history.bytes > bounds.entity_bytes.max(left_bytes + bounds.entity_bytes / 4);
@@ -72,8 +84,9 @@ impl Replica {
         trimming.must_log_time = unlogged.as_millis() >= interval_ms;
         if trimming.pass.is_none() && !is_behind && (has_old_rows || may_have_large_entity) {
             let limits = Limits {
-                age_ms: shortened_ms.unwrap_or(history.keep_ms),
-                is_shortened: shortened_ms.is_some(),
+                age_ms: history.keep_ms,
+                cut_ms: cut_ms.unwrap_or(0),
+                sample_bytes: history.bytes / SAMPLED_ROWS,
                 entity_bytes: bounds.entity_bytes,
             };
             trimming.pass = Some((Pass::new(&self.state.shard.range, limits, now_ms), history.revision));
@@ -105,7 +118,7 @@ impl Replica {
             return Ok(());
         };
         if pass.is_finished() {
-            trimming.last = Some((pass.oldest_ms, history.bytes));
+            (trimming.last, trimming.sample) = (Some((pass.oldest_ms, history.bytes)), pass.sample);
             return Ok(());
         }
         let mut trim = pass.step(&shard_clock, state)?;
@@ -125,6 +138,22 @@ impl Replica {
         };
         self.propose(Command::History(command), waiting);
         self.uncount_request();
+    }
+
+    /// The last pass's sample, by the wall clock. `None` until a pass has ended.
+    pub(crate) fn history_sample(&self, clock: Clock) -> Option<HistorySample> {
+        let sample = &self
+            .cleanup
+            .trimming
+            .as_ref()
+            .filter(|trimming| trimming.last.is_some())?
+            .sample;
+        let now_ms = self.clock_now(clock.now).0;
+        let wall = |ms: u64| (clock.wall_ms + ms).saturating_sub(now_ms);
+        Some(HistorySample {
+            until_ms: wall(sample.until_ms),
+            rows: sample.rows.iter().map(|&(ms, bytes)| (wall(ms), bytes)).collect(),
+        })
     }
 
     /// What a leader reports to the directory.

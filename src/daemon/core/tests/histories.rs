@@ -44,6 +44,7 @@ fn a_history_fits_a_frame_however_many_were_told() {
             wall_ms: nth,
             shard_time_ms: nth,
             change_at: nth,
+            is_relinking: false,
         };
         let outcome = machine::apply(
             &write,

@@ -657,8 +657,8 @@ fn who_knows_nothing_yet_is_told_by_anybody() {
         effects.into_iter().find_map(|effect| match effect {
             Effect::Send {
                 to,
-                message: Message::Map(view),
-            } if to == NodeId(fresh) => Some(view),
+                message: Message::MapWithAccess(all),
+            } if to == NodeId(fresh) => Some(all.0),
             _ => None,
         })
     };

@@ -315,6 +315,7 @@ fn questions(name: &str) -> Vec<Request> {
                     child: "campaign".into(),
                 },
                 revision: 0,
+                level: 0,
                 cursor: Cursor {
                     pass,
                     row: Bytes::new(),

@@ -199,6 +199,16 @@ fn one(key: &str, document: Value) -> [(String, Value); 1] {
     [(key.to_owned(), document)]
 }
 
+fn freeze(cluster: &mut Cluster, shard: ShardId, for_ms: u64) {
+    let request = Request::HoldShard {
+        shard,
+        for_ms,
+        id: cluster.fresh_id(0),
+        dry_run: false,
+    };
+    assert!(matches!(cluster.ask(1, request), Response::Shard(_)));
+}
+
 #[test]
 fn a_wider_type_rebuilds_the_index() {
     let mut cluster = Cluster::conducted(3);
@@ -222,21 +232,7 @@ fn a_build_continues_through_a_split_a_merge_and_new_leaders() {
     cluster.write_all("campaign", (100..160).map(|n| (format!("k{n}"), json!({"v": n}))));
     let (left, middle) = (cluster.campaign(), cluster.split_service("campaign", "k120"));
     let last = cluster.split_service("campaign", "k140");
-    let freeze = |cluster: &mut Cluster, shard, for_ms| {
-        let id = cluster.fresh_id(0);
-        assert!(matches!(
-            cluster.ask(
-                1,
-                Request::HoldShard {
-                    shard,
-                    for_ms,
-                    id,
-                    dry_run: false
-                }
-            ),
-            Response::Shard(_)
-        ));
-    };
+
     freeze(&mut cluster, middle, 4_000);
     freeze(&mut cluster, last, 60_000);
     cluster.apply_schemas(&[&indexed("'integer'")]);
@@ -370,4 +366,74 @@ fn a_parent_name_that_is_no_key_does_not_block_a_rebuild() {
     cluster.write_all("profile", one("long", json!({"x": "a".repeat(700)})));
     cluster.apply_schemas(&[&format!("{parent}aggregate.total = {{ of = 'parts', count = true }}")]);
     cluster.until_rebuilt();
+}
+
+#[test]
+fn actions_and_cascades_wait_for_the_links_of_a_new_relation() {
+    let mut cluster = Cluster::conducted(3);
+    cluster.write_all("campaign", ["a", "b", "z"].map(|key| (key.to_owned(), json!({}))));
+    cluster.write_all(
+        "profile",
+        (0..20).map(|n| (format!("p{n}"), json!({"x": (["a", "b"][n % 2])}))),
+    );
+    let frozen = cluster
+        .map_of(1)
+        .shards_from(&Position::new("profile", ""))
+        .next()
+        .unwrap()
+        .id;
+    freeze(&mut cluster, frozen, 3_600_000);
+    cluster.apply_schemas(&[
+        "service = 'campaign'\nfields.on.type = 'boolean'\nchild_relation.parts = { service = 'profile', on_delete = 'cascade' }
+        action = [{ name = 'tell', on = ['put'], to = 'parts', set = { on = true } }]",
+        "service = 'profile'\nfields.on.type = 'boolean'\nparent_relation.x.service = 'campaign'",
+    ]);
+    cluster.run(100);
+    cluster.write_all(
+        "campaign",
+        [("a".to_owned(), Value::Null), ("b".to_owned(), json!({"on": true}))],
+    );
+    cluster.split_service("campaign", "b");
+    cluster.write_all("campaign", one("a", json!({})));
+    freeze(&mut cluster, frozen, 0);
+    cluster.run(2);
+    cluster.write_all("profile", one("new", json!({"x": "a"})));
+    cluster.until_rebuilt();
+    cluster.run(1_000);
+    for n in 0..20 {
+        let document = cluster
+            .entity("profile", &format!("p{n}"))
+            .map(|entity| entity.document);
+        let is_told = document.map(|json| serde_json::from_slice::<Value>(&json).unwrap()["on"] == true);
+        assert_eq!(is_told, [None, Some(true)][n % 2], "p{n}");
+    }
+    assert!(
+        cluster.entity("profile", "new").is_some(),
+        "it is a child of the second a"
+    );
+}
+
+#[test]
+fn a_sort_has_the_entities_that_lack_its_field() {
+    for (kind, value) in [
+        ("'timestamp'", json!("2026-03-01T10:00:00Z")),
+        ("'integer'", json!(-5)),
+        ("'string'", json!("!")),
+    ] {
+        let mut cluster = Cluster::at_level(3);
+        cluster.run(200);
+        cluster.apply_schemas(&[&indexed(kind)]);
+        cluster.until_rebuilt();
+        cluster.write_all(
+            "campaign",
+            [("a".to_owned(), json!({"v": value})), ("b".to_owned(), json!({}))],
+        );
+        cluster.upgrade();
+        cluster.until_rebuilt();
+        cluster.write_all("campaign", one("c", json!({})));
+        let sorted = |by| isx_protocol::query::Query::new("campaign").sort(by).limit(1);
+        assert_eq!(cluster.keys_of(sorted("v")).unwrap(), ["b", "c", "a"], "{kind}");
+        assert_eq!(cluster.keys_of(sorted("-v")).unwrap(), ["a", "c", "b"], "{kind}");
+        assert_eq!(cluster.keys_of(matching("v exists")).unwrap(), ["a"], "{kind}");
+    }
 }

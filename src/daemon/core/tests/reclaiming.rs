@@ -178,11 +178,12 @@ fn a_new_holder_refuses_refunds_of_a_reclaimed_one() {
 #[test]
 fn a_watcher_that_may_have_missed_a_delete_must_start_again() {
     let mut service = Service::new(Some(1_000));
+    let empty = service.replica().0.place();
     service.put("a");
     service.reclaim("a");
     service.put("b");
-    service.replica().0.changes = crate::replica::changes::Changes::behind(3);
-    let outcomes = [0, 1, 2].map(|after| {
+    service.replica().0.changes = crate::replica::changes::Changes::behind(empty + 3);
+    let outcomes = [0, empty, empty + 1, empty + 2].map(|after| {
         let ranges = vec![Since {
             range: KeyRange::all_of("campaign"),
             after: Some(after),
@@ -201,7 +202,11 @@ fn a_watcher_that_may_have_missed_a_delete_must_start_again() {
             other => panic!("{other:?}"),
         }
     });
-    assert_eq!(outcomes, [Ok(1), Err(Code::NoService), Ok(1)], "a delete was missed");
+    assert_eq!(
+        outcomes,
+        [Ok(1), Err(Code::NoService), Err(Code::NoService), Ok(1)],
+        "a delete was missed"
+    );
 }
 
 #[test]

@@ -27,7 +27,7 @@ handler.declined.on_refusal = "campaign.ask"
 "#;
 
 impl App {
-    fn keep(&mut self, limit: Option<HistoryLimit>) {
+    pub(super) fn keep(&mut self, limit: Option<HistoryLimit>) {
         let service = "campaign".to_owned();
         let answer = self.order(Order::SetQuota(QuotaChange::History { service, limit }));
         assert_eq!(answer, Response::Asked);
@@ -116,20 +116,19 @@ impl App {
         }
     }
 
-    fn erase(&mut self, key: &str) -> u64 {
+    pub(super) fn erase(&mut self, key: &str) -> u64 {
         let (mut next, mut total) = (Some(Bytes::new()), 0);
         while let Some(resume) = next {
             let (service, key, id) = ("campaign".to_owned(), key.to_owned(), RequestId(3));
-            let Response::Retained(answer) = self.cluster.ask(
-                1,
-                Request::EraseHistory {
-                    service,
-                    key,
-                    resume,
-                    id,
-                },
-            ) else {
-                panic!()
+            let request = Request::EraseHistory {
+                service,
+                key,
+                resume,
+                id,
+            };
+            let answer = match self.cluster.ask(1, request) {
+                Response::Retained(answer) => answer,
+                other => panic!("{other:?}"),
             };
             let HistoryResponse::Erased { entries, resume } = *answer else {
                 panic!()
@@ -333,6 +332,8 @@ fn the_size_limit_removes_the_oldest_history_and_is_reported() {
     for n in 1..=100 {
         app.set(&format!("k{}", n % 7), n);
     }
+    // The writes are a burst, compared with their age.
+    app.wait(86_400);
     let (whole, findings) = (app.history_bytes(), |app: &mut App| {
         app.cluster.nodes[&NodeId(1)].0.group.status().findings.join(" ")
     });
@@ -340,7 +341,7 @@ fn the_size_limit_removes_the_oldest_history_and_is_reported() {
     app.keep(Some(HistoryLimit::new(30 * DAY_MS, Some(whole / 2))));
     app.cluster.run(1_000);
     let left = app.history_bytes();
-    assert!((whole / 4..=whole / 2).contains(&left), "{left} of {whole} bytes");
+    assert!((whole * 2 / 5..=whole / 2).contains(&left), "{left} of {whole} bytes");
     assert_eq!(app.n_at("k2", At::Version(14)), Ok(Some(93)));
     assert_eq!(app.n_at("k2", At::Version(1)), Err(Code::NotRetained));
     assert!(findings(&mut app).contains("HISTORY_SHORT campaign"));

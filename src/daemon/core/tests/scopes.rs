@@ -42,7 +42,7 @@ impl Cluster {
         assert!(!matches!(response, Response::Error(_)), "{response:?}");
     }
 
-    fn limit_user(&mut self, grants: &[&str]) {
+    pub(super) fn limit_user(&mut self, grants: &[&str]) {
         self.administer(Order::CreateUser {
             name: USER.into(),
             role: Role::Writer,
@@ -55,7 +55,7 @@ impl Cluster {
 }
 
 /// What a request touches. This is the test's own model of the rules.
-enum Needs {
+pub(super) enum Needs {
     Nothing,
     /// Any part of the service.
     Service,
@@ -66,7 +66,7 @@ enum Needs {
 }
 
 /// Points a sampled request at one key or prefix.
-fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
+pub(super) fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
     let (range, entity) = (prefix_range(at_service, at_key), Position::new(at_service, at_key));
     if let Request::ListActivities { after, .. } = request {
         *after = None;
@@ -76,13 +76,29 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
         | Request::History { service, key }
         | Request::Retained { service, key, .. }
         | Request::Children { service, key, .. }
-        | Request::ShowPair { service, key, .. }
-        | Request::Activities { service, key, .. }
+        | Request::Activities {
+            service,
+            key,
+            with: None,
+            ..
+        }
         | Request::ShowRequest { service, key, .. }
         | Request::Reservations { service, key, .. }
         | Request::Inbox { service, key, .. }
         | Request::MessageOutcome { service, key, .. } => {
             (*service, *key) = (at_service.into(), at_key.into());
+        }
+        Request::ShowPair { service, key, with }
+        | Request::Activities {
+            service,
+            key,
+            with: Some(with),
+            ..
+        } => {
+            (*service, *key) = (at_service.into(), at_key.into());
+            if with.parts().0 != at_service {
+                *with = entity;
+            }
         }
         Request::List { from, to, .. }
         | Request::Ledger { from, to, .. }
@@ -152,7 +168,7 @@ fn write(service: &str, key: &str, change: Change) -> Request {
 }
 
 /// Every request, change, question and order.
-fn all_requests() -> Vec<Request> {
+pub(super) fn all_requests() -> Vec<Request> {
     let mut sampler = Sampler::new(0);
     let mut all = Vec::from_iter(
         (0..3)

@@ -69,7 +69,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, wire: Wire, mut principal: Princ
     let withdrawn = async {
         let why = shared
             .access
-            .withdrawn(&principal.name, Fingerprint::of_peer(&connection))
+            .withdrawn(&principal.name, Fingerprint::of_peer(principal.role, &connection))
             .await;
         tokio::time::sleep(LAST_ANSWERS).await;
         count(&shared.counters.connections_ended);

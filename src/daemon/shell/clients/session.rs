@@ -123,6 +123,7 @@ impl Session {
         in_hand_max: usize,
         line: Line,
     ) -> Self {
+        let role = principal.role;
         Self {
             id,
             principal,
@@ -135,7 +136,7 @@ impl Session {
             answers: Mutex::default(),
             wake: Notify::new(),
             fingerprint: match &line {
-                Line::Quic(connection) => Fingerprint::of_peer(connection),
+                Line::Quic(connection) => Fingerprint::of_peer(role, connection),
                 Line::Http => None,
             },
             line,

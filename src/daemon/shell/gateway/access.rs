@@ -35,22 +35,25 @@ const SIGNATURE_BYTES: usize = 32;
 /// What can end a certificate early: its key is revoked, or its CA is retired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::shell) struct Fingerprint {
+    /// The role that the certificate names.
+    role: Role,
     key: KeyHash,
     /// A checksum of the CA's subject keeps login links short.
     issuer: u32,
 }
 
 impl Fingerprint {
-    pub(in crate::shell) fn new(key: KeyHash, issuer: &str) -> Self {
+    pub(in crate::shell) fn new(role: Role, key: KeyHash, issuer: &str) -> Self {
         Self {
+            role,
             key,
             issuer: checksum(issuer),
         }
     }
 
-    pub(in crate::shell) fn of_peer(connection: &quinn::Connection) -> Option<Self> {
+    pub(in crate::shell) fn of_peer(role: Role, connection: &quinn::Connection) -> Option<Self> {
         let der = certificate_of_peer(connection)?;
-        Some(Self::new(facts_of(&der).ok()?.key_hash, &issuer_of(&der)))
+        Some(Self::new(role, facts_of(&der).ok()?.key_hash, &issuer_of(&der)))
     }
 }
 
@@ -176,7 +179,7 @@ impl Access {
         self.revocations.borrow().list.version
     }
 
-    /// Refuses a removed user, a revoked key and a retired CA.
+    /// Refuses a removed or unknown user, a revoked key and a retired CA.
     pub(in crate::shell) fn admit(&self, name: &str, certificate: Option<Fingerprint>) -> Result<(), WireError> {
         if certificate.is_some_and(|certificate| self.is_retired(certificate)) {
             return Err(WireError::new(
@@ -184,10 +187,9 @@ impl Access {
                 format!("the certificate of {name} is from a CA that was replaced"),
             ));
         }
-        self.revocations
-            .borrow()
-            .list
-            .admit(name, certificate.as_ref().map(|certificate| &certificate.key))
+        let list = &self.revocations.borrow().list;
+        list.admit(name, certificate.as_ref().map(|certificate| &certificate.key))?;
+        certificate.map_or(Ok(()), |certificate| list.admit_role(name, certificate.role))
     }
 
     pub(in crate::shell) fn admit_node(&self, key: Option<&KeyHash>) -> Result<(), WireError> {

@@ -134,6 +134,10 @@ impl Node for Arc<Caller> {
         Ok(Some(Box::new(holding)))
     }
 
+    fn level(&self) -> u32 {
+        self.shared.required_level.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn principal(&self) -> &Principal {
         &self.session.principal
     }

@@ -239,7 +239,7 @@ fn certified(shared: &Shared, stream: &TlsStream<TcpStream>, from: SocketAddr) -
     }
     principal.from = Some(address_of(from));
     let issuer = shown.and_then(<[_]>::first).map(issuer_of).unwrap_or_default();
-    let certificate = Some(access::Fingerprint::new(facts.key_hash, &issuer));
+    let certificate = Some(access::Fingerprint::new(principal.role, facts.key_hash, &issuer));
     shared
         .access
         .admit(&principal.name, certificate)

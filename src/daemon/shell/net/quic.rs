@@ -189,9 +189,10 @@ async fn greet(mut shared: Arc<Shared>, door: Arc<Door>, incoming: Incoming, pen
                         // A restore revokes the keys of its source's nodes, whose CA this cluster may share.
                         shared.access.admit_node(key.as_ref())?;
                     } else {
-                        shared
-                            .access
-                            .admit(&who.principal.name, Fingerprint::of_peer(&wire.connection))?;
+                        shared.access.admit(
+                            &who.principal.name,
+                            Fingerprint::of_peer(who.principal.role, &wire.connection),
+                        )?;
                     }
                     place_of_client = take_place(&shared, &admitted)?;
                     Ok((

@@ -150,7 +150,7 @@ impl Credentials {
         let is_valid = |(view, issuer): &&(CertificateView, String)| {
             view.ends_ms > now_ms()
                 && access
-                    .admit(&view.subject, Some(Fingerprint::new(view.key, issuer)))
+                    .admit(&view.subject, Some(Fingerprint::new(view.role, view.key, issuer)))
                     .is_ok()
         };
         lock(&self.seen).values().filter(is_valid).cloned().collect()
@@ -233,7 +233,8 @@ impl Credentials {
         shared
             .access
             .change_authorities(&self.current().trusted, &loaded.trusted);
-        lock(&self.seen).retain(|&key, (_, issuer)| !shared.access.is_retired(Fingerprint::new(key, issuer)));
+        lock(&self.seen)
+            .retain(|&key, (view, issuer)| !shared.access.is_retired(Fingerprint::new(view.role, key, issuer)));
         *lock(&self.current) = Arc::new(loaded);
         lock(&self.renewal).renewed(validity);
         for port in shared.lanes.ports() {

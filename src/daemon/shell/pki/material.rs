@@ -54,26 +54,24 @@ impl Material {
     }
 
     pub(in crate::shell) fn read(config: &Config) -> Result<Self, StartError> {
-        // Windows editors add a byte order mark.
-        let plain = |text: String| text.trim_start_matches('\u{feff}').to_owned();
         let read = |path: &Path| {
             read_credentials(path).map_err(|source| StartError::File {
                 path: path.to_owned(),
                 source,
             })
         };
-        let latest = |original| overlay::resolve(&config.data_dir, original).map(plain);
+        let latest = |original| overlay::resolve(&config.data_dir, original);
         Ok(Self {
             ca: latest(read(&config.ca)?)?,
             certificate: latest(read(&config.certificate)?)?,
-            key: plain(read_key(&config.key)?),
+            key: read_key(&config.key)?,
             ca_keys: config
                 .ca_key
                 .as_deref()
                 .map(|path| latest(read_key(path)?))
                 .transpose()?,
             gateway: match config.gateway_files.clone() {
-                Some([chain, key]) => Some((plain(read(&chain)?), plain(read_key(&key)?))),
+                Some([chain, key]) => Some((read(&chain)?, read_key(&key)?)),
                 None => None,
             },
         })

@@ -62,7 +62,7 @@ fn node_certificates_are_renewed_under_load_without_a_failed_request() {
         let _nodes: Vec<RunningNode> = (1..=3).map(|n| cluster.start_short_lived(n, n == 1)).collect();
         let mut callers = Vec::new();
         for n in 1..=3 {
-            let caller = Caller::dial(cluster.address(n), cluster.client(Role::Writer), &cluster.hello()).await;
+            let caller = Caller::dial(cluster.address(n), cluster.admin(), &cluster.hello()).await;
             callers.push(caller.expect("welcome"));
         }
         for caller in &mut callers {
@@ -121,7 +121,7 @@ fn a_connection_ends_with_the_certificate_it_was_made_with() {
     test(async {
         let cluster = Cluster::of(1);
         let _node = cluster.start(1);
-        let identity = cluster.short_lived().issue_client("ada", Role::Viewer).expect("issued");
+        let identity = cluster.short_lived().issue_client("ada", Role::Admin).expect("issued");
         let ends_ms = facts(&identity.certificate_pem).expect("readable").validity.ends_ms;
         let ada = Caller::dial(cluster.address(1), cluster.dialler(&identity), &cluster.hello()).await;
         let ada = ada.expect("welcome");
@@ -146,7 +146,7 @@ fn where_nobody_signs_a_finding_says_so() {
         let cluster = Cluster::of(1);
         cluster.shorten(1);
         let _node = cluster.start_short_lived(1, false);
-        let client = cluster.client(Role::Viewer);
+        let client = cluster.admin();
         let mut ada = Caller::dial(cluster.address(1), client, &cluster.hello())
             .await
             .expect("welcome");
@@ -169,7 +169,7 @@ fn changed_files_are_used_and_bad_ones_are_told() {
         let cluster = Cluster::of(1);
         let _node = cluster.start(1);
         let (at, path) = (cluster.address(1), cluster.dir.path().join("n1.pem"));
-        let client = || cluster.client(Role::Viewer);
+        let client = || cluster.admin();
         let mut ada = Caller::dial(at, client(), &cluster.hello()).await.expect("welcome");
         let old = std::fs::read_to_string(&path).expect("readable");
 

@@ -222,7 +222,7 @@ fn requests_that_wait_for_read_ahead_are_answered() {
         for _ in 0..100 {
             tags.push(reader.send(get("first")).await);
         }
-        let account = shared.accounts.of("Writer/ada");
+        let account = shared.accounts.of("Admin/ada");
         until(|| account.reading.try_lock().is_err()).await;
         // The log loads rows too, and does not wait for the callers' threads.
         assert!(is_written(rig.nodes[0].client.ask(put("meanwhile", "{}")).await));

@@ -20,7 +20,7 @@ use crate::shell::os::clock;
 use crate::shell::peers::link::Link;
 use crate::shell::{Shared, StopReason, Surroundings, start};
 use isx_protocol::hello::HelloReply;
-use isx_protocol::message::{Message, Role};
+use isx_protocol::message::Message;
 use isx_protocol::request::{NodeStatus, Request, RequestFrame, Response, ResponseFrame};
 use isx_security::tls::CLUSTER_NAME;
 use isx_state::limits::TICK;
@@ -197,7 +197,7 @@ impl TestNode {
         let panics = PANICS.with_borrow(Clone::clone).expect("inside `run`");
         let driver = spawn_local(driver.run());
         let ended = spawn_local(async move { driver.await.map_err(|error| panics.send(error)).ok() });
-        let connecting = callers.connect_with(cluster.client(Role::Writer), config.listen, CLUSTER_NAME);
+        let connecting = callers.connect_with(cluster.admin(), config.listen, CLUSTER_NAME);
         let mut client = Client::on(&connecting.expect("well-formed").await.expect("connected")).await;
         client.wire.send(&cluster.hello()).await.expect("sent");
         let reply = client.wire.receive().await;

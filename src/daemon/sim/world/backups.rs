@@ -408,6 +408,8 @@ impl Tool<'_> {
                 if manifest.id.contains('.') {
                     restored.retain(|(row, value)| Record::from_row(row, value) != Ok(None));
                 }
+                let is_left_out = |(row, value): &(Bytes, Bytes)| matches!(Record::from_row(row, value), Ok(Some(found)) if record::is_deleted_entry(row, &found));
+                let rows = Vec::from_iter(rows.iter().filter(|row| !is_left_out(row)).cloned());
                 let differing = restored
                     .iter()
                     .map(comparable)

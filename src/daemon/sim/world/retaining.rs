@@ -1,4 +1,6 @@
 //! Turns history on, disturbs it in some runs, and shows the replicas and the streams to [`Past`].
+use std::collections::BTreeMap;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -6,10 +8,12 @@ use bytes::Bytes;
 use super::World;
 use super::views::shows;
 use crate::check::{Past, Tapped, Violation};
+use isx_protocol::history::wire::HistoryResponse;
 use isx_protocol::id::RequestId;
 use isx_protocol::operator::Order;
 use isx_protocol::quota::{HistoryLimit, QuotaChange};
 use isx_protocol::request::Request;
+use isx_protocol::request::Response;
 use isx_state::history::row;
 use isx_state::rows::State;
 
@@ -32,6 +36,8 @@ const JUDGE_EVERY: u64 = 8;
 pub(super) struct Retaining {
     how: Retains,
     pub(super) past: Past,
+    /// The service and the key of each erasure under way, by the number of its requests.
+    erasures: BTreeMap<u64, (String, String)>,
     rounds: u64,
     rng: fastrand::Rng,
 }
@@ -41,6 +47,7 @@ impl Retaining {
         Self {
             how,
             past: Past::default(),
+            erasures: BTreeMap::new(),
             rounds: 0,
             rng: fastrand::Rng::with_seed(super::stream(seed, 57)),
         }
@@ -75,17 +82,10 @@ impl World {
                 (Retains::Erratically, _) => {
                     let (service, keys) = self.stage.keys[rng.usize(..self.stage.keys.len())].clone();
                     let key = keys[rng.usize(..keys.len())].clone();
-                    let (resume, id) = (Bytes::new(), RequestId(number.into()));
-                    self.send_as_admin(
-                        machine,
-                        number,
-                        Request::EraseHistory {
-                            service,
-                            key,
-                            resume,
-                            id,
-                        },
-                    );
+                    if let Some(retaining) = &mut self.retaining {
+                        retaining.erasures.insert(number, (service, key));
+                    }
+                    self.erase(machine, number, Bytes::new());
                     continue;
                 }
             };
@@ -98,6 +98,38 @@ impl World {
         match round.is_multiple_of(JUDGE_EVERY) {
             true => self.judge_history_rows(),
             false => Ok(()),
+        }
+    }
+
+    fn erase(&mut self, machine: usize, number: u64, resume: Bytes) {
+        if let Some((service, key)) = self
+            .retaining
+            .as_ref()
+            .and_then(|retaining| retaining.erasures.get(&number).cloned())
+        {
+            let id = RequestId(number.into());
+            self.send_as_admin(
+                machine,
+                number,
+                Request::EraseHistory {
+                    service,
+                    key,
+                    resume,
+                    id,
+                },
+            );
+        }
+    }
+
+    /// Takes the next step of an erasure, if this is the answer to one. An error ends it.
+    pub(super) fn continue_erasure(&mut self, machine: usize, tag: u64, response: &Response) {
+        if let Response::Retained(answer) = response
+            && let HistoryResponse::Erased {
+                resume: Some(resume), ..
+            } = &**answer
+            && !self.is_healed
+        {
+            self.erase(machine, u64::MAX - tag, resume.clone());
         }
     }
 

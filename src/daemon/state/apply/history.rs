@@ -4,7 +4,7 @@ use bytes::Bytes;
 use super::Applier;
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::Delta;
-use crate::history::{self, HistoryCommand, events, recorder};
+use crate::history::{self, Erased, HistoryCommand, events, recorder, row};
 use crate::rows::StateError;
 use crate::shape::refusals;
 use isx_protocol::history::wire::{ERASE_ACTION, HistoryResponse};
@@ -34,25 +34,42 @@ impl Applier<'_, '_, '_> {
                 resume,
                 id,
                 user,
-            } => return self.erase(&self.shard.order().place(entity.clone()), resume, (*id, user)),
+            } => {
+                let entity = self.shard.order().place(entity.clone());
+                if let Some(refusal) = self.refuse_erasure_at(&entity) {
+                    return Ok(refusal);
+                }
+                let Erased { entries, resume, .. } =
+                    self.erase_history(&entity, row::range_of(&entity), resume, (*id, user))?;
+                return Ok(HistoryResponse::Erased { entries, resume }.into());
+            }
+            HistoryCommand::Erasure {
+                entity,
+                cursor,
+                id,
+                user,
+            } => return self.take_erasure_step(entity, cursor, (*id, user)),
         }
         Ok(Response::Asked)
     }
 
-    fn erase(
+    pub(super) fn refuse_erasure_at(&self, position: &Position) -> Option<Response> {
+        let stale = refusals::stale_route(&self.shard.shard, position).map(Response::Error);
+        stale.or_else(|| self.refuse_if_frozen())
+    }
+
+    /// Removes a part of this range of the entity's history rows.
+    pub(super) fn erase_history(
         &mut self,
         entity: &Position,
+        range: (Bytes, Bytes),
         resume: &Bytes,
         (id, user): (RequestId, &str),
-    ) -> Result<Response, StateError> {
-        let stale = refusals::stale_route(&self.shard.shard, entity).map(Response::Error);
-        if let Some(refusal) = stale.or_else(|| self.refuse_if_frozen()) {
-            return Ok(refusal);
-        }
+    ) -> Result<Erased, StateError> {
         let context = self.shard.context(entity, self.entry.payload.wall_ms);
         let erased = match self.host.others.hold(entity) {
             true => Default::default(),
-            false => history::erase(entity, resume, self.rows)?,
+            false => history::erase(range, resume, self.rows)?,
         };
         self.shard.edit_history(|history| {
             history.revision += 1;
@@ -67,7 +84,6 @@ impl Applier<'_, '_, '_> {
             recorder::record(&subject, event, context, self.rows, &mut delta);
             self.record(delta);
         }
-        let (entries, resume) = (erased.entries, erased.resume);
-        Ok(HistoryResponse::Erased { entries, resume }.into())
+        Ok(erased)
     }
 }

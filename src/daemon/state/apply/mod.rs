@@ -3,6 +3,7 @@
 //! The result is a stored format: every release must compute the same rows and answers from the same log.
 mod consequence;
 mod entry;
+mod erasure;
 mod history;
 mod journal;
 mod messages;
@@ -162,6 +163,7 @@ impl<'e> Applier<'_, 'e, '_> {
             Command::Legacy => Response::Asked,
             Command::Level(level) => self.raise_level(*level)?,
             Command::Schema(schema) => self.set_schema(schema)?,
+            Command::SetRelinking { revision, is_relinking } => self.set_relinking(*revision, *is_relinking),
             Command::Split { epoch, at, child, .. } => self.split(*epoch, at, *child),
             Command::Seal {
                 epoch,
@@ -172,6 +174,7 @@ impl<'e> Applier<'_, 'e, '_> {
             Command::Close { epoch, left_epoch, .. } => self.seal(command, *epoch, DIRECTORY_SHARD, *left_epoch)?,
             Command::Merge { left_epoch, right, .. } => return Ok(self.merge(*left_epoch, right)),
             Command::Unseal { proof, .. } => self.unseal(proof),
+            Command::SetRetired { epoch, is_retired } => self.set_retired(*epoch, *is_retired),
             Command::Freeze { for_ms, .. } => self.freeze(*for_ms),
             Command::BumpEpoch { epoch, .. } => self.bump_epoch(*epoch),
             Command::Quarantine { replica } => self.quarantine(*replica),

@@ -3,7 +3,10 @@ use crate::command::Command;
 use crate::history::HistoryCommand;
 use crate::shape::split;
 use isx_protocol::backup::BackupResponse;
+use isx_protocol::codec;
+use isx_protocol::erasure::{Cursor, Step, Walk};
 use isx_protocol::error::Code;
+use isx_protocol::history::wire::HistoryResponse;
 use isx_protocol::id::NodeId;
 use isx_protocol::parcel::Receipt;
 use isx_protocol::request::{Response, RouteHint};
@@ -33,10 +36,20 @@ impl Routing<'_> {
                 let position = self.shard.range.order().position(&write.service, &write.key);
                 hint = RouteHint::find(self.map, &position);
             }
-            (Command::History(HistoryCommand::Erase { entity, .. }), Response::Error(error))
+            (Command::History(HistoryCommand::Erasure { entity, cursor, .. }), Response::Error(error))
                 if error.code == Code::StaleRoute =>
             {
-                hint = RouteHint::find(self.map, entity);
+                let position = match &cursor.step {
+                    Step::Check(Walk::At(position)) | Step::Blank(Walk::At(position)) => position,
+                    _ => entity,
+                };
+                hint = RouteHint::find(self.map, position);
+            }
+            (Command::History(HistoryCommand::Erasure { .. }), Response::Retained(answer)) => {
+                if let HistoryResponse::Erased { resume, .. } = &mut **answer {
+                    let next = resume.take().and_then(|bytes| codec::decode::<Cursor>(&bytes).ok());
+                    *resume = next.and_then(|next| next.advance(self.map)).as_ref().map(codec::encode);
+                }
             }
             (Command::Deliver(parcels), Response::Receipts(receipts)) => {
                 for (parcel, (_, receipt)) in parcels.iter().zip(receipts) {

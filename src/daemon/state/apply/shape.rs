@@ -33,6 +33,16 @@ impl<'e> Applier<'_, 'e, '_> {
         Ok(Response::Asked)
     }
 
+    pub(super) fn set_relinking(&mut self, revision: u64, is_relinking: bool) -> Response {
+        if self.shard.shard.sealed.is_none()
+            && revision >= self.shard.schema.revision
+            && self.level().holds_broadcasts()
+        {
+            self.shard.extension.is_relinking = is_relinking;
+        }
+        Response::Asked
+    }
+
     pub(super) fn split(&mut self, epoch: Epoch, at: &Position, child: ShardId) -> Response {
         let right = match split::check_state(self.shard, epoch, at, child) {
             Ok(halves) => self.shard.split(halves, child),
@@ -90,6 +100,11 @@ impl<'e> Applier<'_, 'e, '_> {
     pub(super) fn unseal(&mut self, proof: &ShardDescriptor) -> Response {
         let unsealed = unseal::apply(self.shard, proof);
         self.reshaped(unsealed, Consequence::Unsealed)
+    }
+
+    pub(super) fn set_retired(&mut self, epoch: Epoch, is_retired: bool) -> Response {
+        let changed = freeze::set_retired(self.shard, epoch, is_retired);
+        self.reshaped(changed, Consequence::EpochRaised)
     }
 
     pub(super) fn freeze(&mut self, for_ms: u64) -> Response {

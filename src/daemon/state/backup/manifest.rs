@@ -12,8 +12,8 @@ use isx_protocol::op::Settings;
 use isx_protocol::operator::{PlacementRule, RouterSettings};
 use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::bundle::SchemaRecord;
-use isx_protocol::schema::index;
 use isx_protocol::schema::rebuild::Derived;
+use isx_protocol::schema::{FieldType, index};
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ServiceInfo;
 use isx_protocol::token::{HttpToken, TokenHash};
@@ -55,6 +55,9 @@ pub struct Catalog {
     pub unbuilt: Vec<Derived>,
     /// All derived data needs to be checked, and stays in use meanwhile.
     pub recheck: bool,
+    /// Whether indexes have entries for missing fields, as they do from level 4 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub indexes_missing_fields: bool,
     pub users: Vec<User>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub scopes: BTreeMap<String, UserScope>,
@@ -70,6 +73,15 @@ pub struct Catalog {
     /// The fingerprint of the CA that signs the clients' certificates. The directory does not store it, so `isxctl` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
+    /// The clusters that this one was restored from, directly or not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<String>,
+    /// The ids that the cluster accepts for each destination, by the hash of its name. A restore does not take them over.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub destinations: BTreeMap<u64, Vec<String>>,
+    /// The promoted standby that has retired the cluster. A restore does not take it over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
     /// When each service reclaims deleted entities.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention_ms: BTreeMap<String, u64>,
@@ -136,6 +148,11 @@ impl Manifest {
         }
     }
 
+    /// Its cluster, and then those that the cluster was restored from.
+    pub fn lineage(&self) -> Vec<String> {
+        self.catalog.lineage(&self.cluster)
+    }
+
     /// Whether it was made from a base and the rounds of a continuous backup.
     pub fn is_cut(&self) -> bool {
         self.id.contains('.')
@@ -160,6 +177,28 @@ impl Manifest {
 }
 
 impl Catalog {
+    /// What a restored cluster builds before it is used, and whether it checks all other derived data.
+    pub(super) fn rebuilds(&self) -> (Vec<Derived>, bool) {
+        let (mut unbuilt, mut recheck) = (self.unbuilt.clone(), self.recheck);
+        let outdated = self.schemas.iter().filter(|_| !self.indexes_missing_fields);
+        for schema in outdated.filter_map(|record| record.schema.parse().ok()) {
+            for field in schema.indexes().filter(|field| field.kind.is_scalar()) {
+                recheck = true;
+                // The source may have been adding the instants that level 1 lacked.
+                if self.recheck && field.kind == FieldType::Timestamp {
+                    unbuilt.push(Derived::Index(index::service_of(&schema.service, &field.name)));
+                }
+            }
+        }
+        (unbuilt, recheck)
+    }
+
+    /// This catalog's `cluster`, and then its ancestors from the newest on.
+    pub fn lineage(&self, cluster: &str) -> Vec<String> {
+        let ancestors = self.ancestors.iter().rev().cloned();
+        std::iter::once(cluster.to_owned()).chain(ancestors).collect()
+    }
+
     pub fn order(&self, service: &str) -> KeyOrder {
         match self.hashed.iter().any(|name| name == service) {
             true => KeyOrder::Hashed,

@@ -10,6 +10,7 @@ pub mod load;
 pub mod manifest;
 pub mod record;
 pub mod restore;
+pub mod retirement;
 pub mod salvage;
 #[cfg(test)]
 mod tests;

@@ -465,11 +465,19 @@ impl Record {
     }
 }
 
+/// The key of a deleted index entry is a value that its entity no longer has, and may have erased. An entry that has never had a
+/// session holds nothing else that a restore needs.
+pub fn is_deleted_entry(row: &Bytes, record: &Record) -> bool {
+    let is_unused = |entity: &Entity| entity.document.is_none() && entity.sessions_closed == 0;
+    matches!(&record.data, Data::Entity(entity) if is_unused(entity))
+        && key::split_row_key(row).is_some_and(|(entry, ..)| index_updates::is_entry(&entry))
+}
+
 /// The records of these rows as JSON lines, and the number of existing entities among them.
 pub fn export(rows: &[(Bytes, Bytes)]) -> Result<(Vec<u8>, u64), StateError> {
     let (mut lines, mut entities) = (Vec::new(), 0);
     for (row, value) in rows {
-        if let Some(record) = Record::from_row(row, value)? {
+        if let Some(record) = Record::from_row(row, value)?.filter(|record| !is_deleted_entry(row, record)) {
             entities += u64::from(record.live().is_some());
             json::append_line(&record, &mut lines);
         }

@@ -14,6 +14,7 @@ use isx_protocol::operator::Order;
 use isx_protocol::quota::QuotaChange;
 use isx_protocol::request::{ListContent, Request, Response};
 use isx_protocol::schema::bundle::{Bundle, SchemaRecord};
+use isx_protocol::user::User;
 
 use super::cut::find_shards;
 use super::manifest::{Catalog, Manifest, Shard};
@@ -41,6 +42,7 @@ pub async fn check(
     target: &Survey,
     manifest: &Manifest,
 ) -> Result<Option<RestoreState>, WireError> {
+    check_users(&manifest.catalog, &target.catalog)?;
     match &target.restore {
         Some(earlier) if earlier.backup == manifest.source() => Ok(Some(earlier.clone())),
         Some(other) if other.phase == RestorePhase::Loading => Ok(None),
@@ -53,6 +55,23 @@ pub async fn check(
         )),
         _ => check_empty(cluster, &target.catalog).await.map(|()| None),
     }
+}
+
+/// The certificates of both clusters may be valid here, so one name must not stand for two users.
+fn check_users(source: &Catalog, target: &Catalog) -> Result<(), WireError> {
+    let has_other_role = |user: &&User| {
+        target
+            .users
+            .iter()
+            .any(|own| own.name == user.name && own.role != user.role)
+    };
+    source.users.iter().find(has_other_role).map_or(Ok(()), |user| {
+        let text = format!(
+            "user {} has another role in this cluster than in the backup: restore into a cluster without that user; nothing was changed",
+            user.name
+        );
+        Err(WireError::new(Code::OpConflict, text))
+    })
 }
 
 async fn check_empty(cluster: &impl Cluster, catalog: &Catalog) -> Result<(), WireError> {
@@ -141,11 +160,6 @@ async fn freeze(cluster: &impl Cluster, shards: &[ShardState], for_ms: u64) -> R
         }
     }
     Ok(())
-}
-
-/// Freezes every shard of a cluster. A time of 0 ends that.
-pub async fn freeze_all(cluster: &impl Cluster, for_ms: u64) -> Result<(), WireError> {
-    freeze(cluster, &find_shards(cluster, &survey(cluster).await?).await?, for_ms).await
 }
 
 /// Drops the target's empty services. Their shards are frozen first, so that no acknowledged write is dropped with them.
@@ -263,13 +277,30 @@ impl<'a, C: Cluster> Restore<'a, C> {
                 .ask(directory_step(DirectoryStep::AddService { restore, service, cuts }))
                 .await?;
         }
+        let (unbuilt, recheck) = catalog.rebuilds();
         let schemas = DirectoryStep::SetSchemas {
             restore,
             schemas: self.schemas(),
-            unbuilt: catalog.unbuilt.clone(),
-            recheck: catalog.recheck,
+            unbuilt,
+            recheck,
         };
-        self.cluster.ask(directory_step(schemas)).await.map(drop)
+        self.cluster.ask(directory_step(schemas)).await?;
+        let clusters = self
+            .manifest
+            .lineage()
+            .into_iter()
+            .rev()
+            .filter(|name| !name.is_empty())
+            .collect();
+        match self
+            .cluster
+            .ask(directory_step(DirectoryStep::SetAncestors { restore, clusters }))
+            .await
+        {
+            // Below level 4 the cluster has no such record, and a later restore needs `--cluster`.
+            Err(error) if error.code == Code::ProtocolVersion => Ok(()),
+            other => other.map(drop),
+        }
     }
 
     fn schemas(&self) -> Vec<SchemaRecord> {
@@ -440,7 +471,7 @@ pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) 
         let (role, scope) = (user.role, source.scopes.get(&user.name).cloned());
         let own = target.users.iter().find(|known| known.name == user.name);
         let (exists, what) = (own.is_some(), format!("user {}", user.name));
-        // The cluster refuses this, and says why. The source's certificates still work, so they must get their scope below.
+        // A standby meets this if its source creates the user later. The cluster refuses it, and says why.
         if own.is_some_and(|own| own.role != role) {
             order(what.clone(), Order::CreateUser { name: name(), role });
         }

@@ -94,7 +94,9 @@ logged! {
     ApplyCut(cut: Box<CutRows>);
     [UserWrite(UserWrite<'a>)];
     History(command: HistoryCommand);
-    Requested(digest: RequestDigest, command: DirectoryCommand)
+    Requested(digest: RequestDigest, command: DirectoryCommand);
+    SetRetired { epoch: Epoch, is_retired: bool };
+    SetRelinking { revision: u64, is_relinking: bool }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -1,6 +1,8 @@
 //! The directory's [access list](isx_protocol::access_list). It is one row, written from feature level 2 on.
+use std::collections::BTreeMap;
+
 use super::Directory;
-use super::rows::put;
+use super::rows::put_bytes;
 use crate::rows::State;
 use isx_protocol::access_list::{AccessChange, GRANTS_MAX, REVOKED_MAX, SCOPES_BYTES_MAX, UserScope};
 use isx_protocol::codec;
@@ -91,9 +93,33 @@ impl Directory {
         }
     }
 
+    /// The users of the access list, which follow from their own rows.
+    pub(super) fn listed_users(&self) -> Option<BTreeMap<String, Role>> {
+        let users = self.users.values().filter(|user| user.removed_ms.is_none());
+        let roles = users.map(|user| (user.name.clone(), user.role));
+        self.apply_level().lists_users().then(|| roles.collect())
+    }
+
+    /// Follows a new user, and the level that lists them.
+    pub(super) fn list_users(&mut self, state: &mut dyn State) {
+        if self.access.users != self.listed_users() {
+            self.publish_access(state);
+        }
+    }
+
+    /// Ends the tokens of removed users.
+    pub(super) fn end_orphaned_tokens(&mut self, state: &mut dyn State) {
+        if self.apply_level().ends_created_tokens() {
+            let removed = self.access.removed.clone();
+            self.remove_http_tokens(|_, token| removed.contains(token.owner()), state);
+            self.remove_join_tokens(|token| removed.contains(&token.by), state);
+        }
+    }
+
     fn publish_access(&mut self, state: &mut dyn State) {
         self.changed(state);
         self.access.version = self.map.version;
-        put(state, TABLE, b"", &self.access);
+        self.access.users = self.listed_users();
+        put_bytes(state, TABLE, b"", self.access.to_row());
     }
 }

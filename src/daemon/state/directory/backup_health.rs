@@ -52,6 +52,26 @@ impl BackupHealth {
         put(state, TABLE, b"", self);
     }
 
+    /// From level 4 on, `destinations` takes the reports. One of them ends what an earlier level has recorded here.
+    pub(super) fn supersede(
+        &mut self,
+        command: BackupCommand,
+        destination: u64,
+        is_success: bool,
+        state: &mut dyn State,
+    ) {
+        let is_same = self.destination.is_none_or(|known| known == destination);
+        if (is_same || is_success && command == BackupCommand::Create) && self.failures.remove(&command).is_some() {
+            put(state, TABLE, b"", self);
+        }
+    }
+
+    pub(super) fn forget(&mut self, destination: u64, state: &mut dyn State) {
+        if self.destination.take_if(|known| *known == destination).is_some() {
+            self.forget_failures(state);
+        }
+    }
+
     pub(super) fn forget_failures(&mut self, state: &mut dyn State) {
         self.failures.clear();
         put(state, TABLE, b"", self);
@@ -72,6 +92,11 @@ impl Directory {
     pub fn backup_finding(&self, wall_ms: u64) -> Option<String> {
         if let Some(finding) = self.standby_finding(wall_ms) {
             return finding;
+        }
+        if let Some(successor) = &self.destinations.successor {
+            return Some(format!(
+                "CLUSTER_RETIRED this cluster serves nothing: cluster {successor} was promoted in its place"
+            ));
         }
         if let Some(restore) = self.unfinished_restore() {
             return Some(format!(
@@ -106,9 +131,18 @@ impl Directory {
         })
     }
 
+    /// The accepted ids of each destination. One that only an earlier level has used has none.
+    pub(super) fn destination_ids(&self) -> BTreeMap<u64, Vec<String>> {
+        let mut ids = self.destinations.ids();
+        if let Some(name) = self.backup_health.destination {
+            ids.entry(name).or_default();
+        }
+        ids
+    }
+
     /// One finding for each command whose latest run failed.
     pub fn backup_failures(&self) -> impl Iterator<Item = String> {
-        let failures = self.backup_health.failures.iter();
+        let failures = self.backup_health.failures.iter().chain(self.destinations.failures());
         failures.map(|(command, (wall_ms, error))| {
             format!(
                 "BACKUP_FAILED `{command}` failed at {}: {error}",

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use isx_protocol::access_list::key_id;
 use isx_protocol::backup::RestoreSource;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState};
+use isx_protocol::erasure::PAGE_MAX;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::generation;
 use isx_protocol::id::Epoch;
@@ -39,6 +40,7 @@ fn conflict(text: &str) -> WireError {
 
 impl Directory {
     pub fn backup_catalog(&self) -> Catalog {
+        let is_complete = self.apply_level().indexes_missing_fields();
         let map = &self.map;
         Catalog {
             version: map.version,
@@ -56,7 +58,14 @@ impl Directory {
                 .map(|(name, dropped)| (name.clone(), dropped.below))
                 .collect(),
             schemas: self.schema_records(None),
-            unbuilt: map.policy.unbuilt.iter().cloned().collect(),
+            unbuilt: map
+                .policy
+                .unbuilt
+                .iter()
+                .chain(self.upgrades().filter(|_| is_complete))
+                .cloned()
+                .collect(),
+            indexes_missing_fields: is_complete,
             recheck: self.rebuilds.values().any(|rebuild| rebuild.is_upgrade),
             users: self.users(None),
             scopes: self.access.scopes.clone(),
@@ -64,6 +73,9 @@ impl Directory {
             revoked: self.access.revoked.clone(),
             node_keys: BTreeSet::from_iter(map.nodes.values().flat_map(|node| &node.key).map(key_id)),
             ca: None,
+            ancestors: self.destinations.ancestors.clone(),
+            destinations: self.destination_ids(),
+            successor: self.destinations.successor.clone(),
             retention_ms: self.retention.services.clone(),
             quota_bytes: self.quotas.bytes.clone(),
             quota_rates: self.quotas.rates.clone(),
@@ -129,6 +141,19 @@ impl Directory {
                 });
             }
             DirectoryStep::Recovery(step) => return Ok(self.draft_recovery_step(step)),
+            DirectoryStep::AddErasures(ref erasures) if erasures.len() > PAGE_MAX => {
+                return Err(WireError::new(
+                    Code::BadRequest,
+                    format!("one request can have {PAGE_MAX} erasures"),
+                ));
+            }
+            DirectoryStep::Retire { .. } | DirectoryStep::Reinstate { .. } => {
+                self.require_level_4("retiring a cluster")?
+            }
+            DirectoryStep::AddErasures(_) => self.require_level_4("restoring a cluster that has erased entities")?,
+            DirectoryStep::SetAncestors { .. }
+            | DirectoryStep::AddDestination { .. }
+            | DirectoryStep::ForgetDestination { .. } => self.require_level_4("recording destinations")?,
             DirectoryStep::SetSchemas { ref schemas, .. } => check_restored_schemas(schemas)?,
             DirectoryStep::Standby { ref step, .. } if let StandbyStep::Catalog { schemas, .. } = &**step => {
                 check_restored_schemas(schemas)?;
@@ -139,8 +164,10 @@ impl Directory {
     }
 
     pub(super) fn begin_rebuilds(&mut self, unbuilt: &[Derived], recheck: bool, state: &mut dyn State) {
-        if recheck {
-            self.begin_upgrade_rebuilds(state);
+        match recheck {
+            true if self.apply_level().indexes_missing_fields() => self.begin_rechecks(state),
+            true => self.begin_upgrade_rebuilds(state),
+            false => {}
         }
         unbuilt.iter().for_each(|name| self.index_begins(name, state));
     }
@@ -151,7 +178,21 @@ impl Directory {
         state: &mut dyn State,
     ) -> Result<Response, WireError> {
         match step {
-            DirectoryStep::Catalog | DirectoryStep::AddService { .. } => {}
+            DirectoryStep::Catalog | DirectoryStep::AddService { .. } | DirectoryStep::Erasures { .. } => {}
+            DirectoryStep::AddErasures(erasures) => {
+                erasures.iter().for_each(|erasure| self.erasures.add(erasure, state))
+            }
+            DirectoryStep::SetAncestors { restore, clusters } => {
+                self.restore(*restore)?;
+                self.destinations.set_ancestors(clusters, state);
+            }
+            DirectoryStep::Retire { successor } => self.destinations.set_retired(successor, true, state)?,
+            DirectoryStep::Reinstate { successor } => self.destinations.set_retired(successor, false, state)?,
+            DirectoryStep::AddDestination { destination, id } => self.destinations.add(*destination, id, state),
+            DirectoryStep::ForgetDestination { destination } => {
+                self.destinations.forget(*destination, state);
+                self.backup_health.forget(*destination, state);
+            }
             DirectoryStep::Standby { restore, step } => return self.apply_standby_step(*restore, step, state),
             DirectoryStep::Recovery(step) => return Ok(self.apply_recovery_step(step, state)),
             DirectoryStep::SetTokens(tokens) => self.restore_http_tokens(tokens, state)?,
@@ -176,6 +217,16 @@ impl Directory {
                 command,
                 destination,
                 error,
+            } if self.apply_level().identifies_destinations() => {
+                let failure = error.clone().map(|error| (self.wall_ms, error));
+                self.backup_health
+                    .supersede(*command, *destination, failure.is_none(), state);
+                self.destinations.report(*command, *destination, failure, state);
+            }
+            DirectoryStep::Report {
+                command,
+                destination,
+                error,
             } => {
                 self.backup_health
                     .report(*command, *destination, error.as_deref(), self.wall_ms, state);
@@ -184,6 +235,9 @@ impl Directory {
                 self.backups.max_age_ms = Some(*max_age_ms);
                 if *max_age_ms == 0 {
                     self.backup_health.forget_failures(state);
+                    if self.apply_level().identifies_destinations() {
+                        self.destinations.forget_failures(state);
+                    }
                 }
             }
             DirectoryStep::Begin {

@@ -1,6 +1,7 @@
 //! Voters that `isxd accept-loss` or a recovery gave up. One may hold the only copy of an acknowledged write, which a leader would overwrite.
 use super::Directory;
 use crate::rows::State;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::NodeId;
 use isx_protocol::member::GIVEN_UP_STORE;
@@ -33,6 +34,22 @@ impl Directory {
             self.refuse(nodes, "isxd accept-loss", state);
         }
         Response::Asked
+    }
+
+    pub(super) fn expel(&mut self, host: NodeId, state: &mut dyn State) -> Response {
+        let lanes = Vec::from_iter(self.members().map(|node| node.id).filter(|node| node.host() == host));
+        let (code, text) = if lanes.is_empty() {
+            (Code::NoSuchNode, format!("{host} is no member"))
+        } else if !self.can_give_up(&lanes) {
+            (
+                Code::UnsafeOp,
+                format!("without {host}, a shard would have no majority: let it leave without --now"),
+            )
+        } else {
+            self.refuse(&lanes, "isxctl node leave --now", state);
+            return Response::Asked;
+        };
+        Response::Error(WireError::new(code, format!("{text}; nothing was changed")))
     }
 
     /// Returns whether any of the nodes was not refused yet.

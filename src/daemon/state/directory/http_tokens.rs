@@ -110,6 +110,7 @@ impl Directory {
                 self.map.policy.http_tokens.insert(*hash, token.clone());
             }
         }
+        self.end_orphaned_tokens(state);
         self.restored_tokens = current;
         put(state, RESTORED_TABLE, b"", &self.restored_tokens);
         self.changed(state);

@@ -20,6 +20,14 @@ impl Directory {
         ApplyLevel::of(self.level())
     }
 
+    /// Refuses what only feature level 4 can record.
+    pub fn require_level_4(&self, what: &str) -> Result<(), WireError> {
+        match self.level() >= 4 {
+            true => Ok(()),
+            false => Err(level::not_finalized(what)),
+        }
+    }
+
     /// The nodes that may connect and hold replicas.
     pub fn members(&self) -> impl Iterator<Item = &NodeInfo> {
         let nodes = self.map.nodes.values();
@@ -33,15 +41,19 @@ impl Directory {
             return Response::Error(WireError::new(Code::UnsafeOp, text));
         }
         if level > self.level() {
-            let lacked_rebuilds = !self.apply_level().rebuilds_derived_data();
+            let before = self.apply_level();
             self.level = Some(level);
             put(state, b'f', b"", &level);
             self.bar_removed_users(state);
+            self.list_users(state);
+            self.end_orphaned_tokens(state);
             if self.apply_level().expects_backups() {
                 self.backup_health.begin(self.wall_ms, state);
             }
-            if lacked_rebuilds {
+            if !before.rebuilds_derived_data() {
                 self.begin_upgrade_rebuilds(state);
+            } else if !before.indexes_missing_fields() && self.apply_level().indexes_missing_fields() {
+                self.begin_indexing_missing_fields(state);
             }
         }
         Response::Asked

@@ -11,7 +11,10 @@ pub mod catalog;
 pub mod changes;
 mod check;
 mod command;
+mod destinations;
 pub mod dropping;
+mod edits;
+mod erasures;
 mod follower;
 pub(crate) mod given_up;
 pub mod history;
@@ -115,6 +118,8 @@ pub struct Directory {
     pub quotas: isx_protocol::quota::Quotas,
     replacements: replacements::Replacements,
     requests: requests::Requests,
+    erasures: erasures::Erasures,
+    destinations: destinations::Destinations,
     /// The derived data that is being rebuilt, by name.
     pub rebuilds: BTreeMap<Derived, rebuilds::Rebuild>,
     changes: changes::Changes,
@@ -157,6 +162,7 @@ impl Directory {
         let (mut rebuilds, mut quotas, mut follower) = (BTreeMap::new(), Default::default(), Default::default());
         let (mut recovery, mut restored_tokens, mut rechecks) = Default::default();
         let mut requests = requests::Requests::default();
+        let (mut erasures, mut destinations) = (erasures::Erasures::default(), Default::default());
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -190,8 +196,10 @@ impl Directory {
                 Some(&http_tokens::RESTORED_TABLE) => codec::decode(value).map(|stored| restored_tokens = stored),
                 Some(&retention::TABLE) => codec::decode(value).map(|stored| retention = stored),
                 Some(&quotas::TABLE) => codec::decode(value).map(|stored| quotas = stored),
-                Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
+                Some(&access::TABLE) => AccessList::from_row(value).map(|stored| access = stored),
                 Some(&replacements::TABLE) => codec::decode(value).map(|stored| replacements = stored),
+                Some(&erasures::TABLE) => erasures.load(value),
+                Some(&destinations::TABLE) => codec::decode(value).map(|stored| destinations = stored),
                 Some(&requests::TABLE) => requests.load(value),
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
@@ -233,7 +241,9 @@ impl Directory {
         view.schemas = catalog.newest().cloned().collect();
         map.learn(&view);
         map.index_by_node();
-        Ok(Self {
+        let mut this = Self {
+            erasures,
+            destinations,
             changes: changes::Changes::new(&map),
             users,
             map,
@@ -261,7 +271,9 @@ impl Directory {
             rechecks,
             wall_ms: 0,
             entry_level: ApplyLevel::CURRENT,
-        })
+        };
+        this.access.users = this.listed_users();
+        Ok(this)
     }
 
     /// Why new schemas would make the map too large for those who must learn it: by their texts, or by the services of their indexes.
@@ -359,6 +371,15 @@ impl Directory {
                     Code::OpConflict,
                     "services and schemas cannot change during a restore",
                 ))
+            }
+            DirectoryCommand::CreateService(_)
+            | DirectoryCommand::BeginDrop { .. }
+            | DirectoryCommand::Catalog(_)
+            | DirectoryCommand::ReplaceShards { .. }
+            | DirectoryCommand::RestoreService { .. }
+                if self.destinations.successor.is_some() =>
+            {
+                Response::Error(WireError::new(Code::OpConflict, crate::shape::freeze::RETIRED))
             }
             DirectoryCommand::Backup(step) => self.apply_backup_step(step, state).unwrap_or_else(Response::Error),
             DirectoryCommand::RestoreService { restore, new, service } => self

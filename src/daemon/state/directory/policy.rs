@@ -98,6 +98,8 @@ impl Directory {
                 }
                 Response::Asked
             }
+            Order::Set(edits) => self.apply_edits(edits, by, state).unwrap_or_else(Response::Error),
+            Order::Expel { node } => self.expel(*node, state),
             Order::Admit { node, yes } => self.admit_node(*node, *yes, state),
             Order::SkipEntry(entry) => {
                 if self.map.policy.skips.len() >= SKIPS_MAX && !self.map.policy.skips.contains(entry) {

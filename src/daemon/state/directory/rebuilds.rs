@@ -55,7 +55,7 @@ impl Directory {
         }
     }
 
-    /// Checks all derived data after a recovery in place. Indexes that already have instants keep serving queries by time.
+    /// Checks all derived data after a recovery or a restore. Indexes that already have instants keep serving queries by time.
     pub(super) fn begin_rechecks(&mut self, state: &mut dyn State) {
         let upgrades = Vec::from_iter(self.upgrades().cloned());
         self.begin_upgrade_rebuilds(state);
@@ -63,8 +63,28 @@ impl Directory {
         put(state, RECHECKS_TABLE, b"", &self.rechecks);
     }
 
+    /// Gives the entities that lack an indexed field their entries, which level 3 did not have.
+    pub(super) fn begin_indexing_missing_fields(&mut self, state: &mut dyn State) {
+        let mut names = Vec::new();
+        for schema in self.catalog.newest().filter_map(|text| text.parse().ok()) {
+            let fields = schema.indexes().filter(|field| field.kind.is_scalar());
+            names.extend(fields.map(|field| Derived::Index(index::service_of(&schema.service, &field.name))));
+        }
+        for name in &names {
+            let running = self.rebuilds.get(name).map(|rebuild| rebuild.is_upgrade);
+            if running.is_none() && !self.rechecks.contains(name) {
+                self.rechecks.push(name.clone());
+            }
+            self.begin_rebuild(name, running.unwrap_or(true), state);
+        }
+        if !names.is_empty() {
+            put(state, RECHECKS_TABLE, b"", &self.rechecks);
+            self.changed(state);
+        }
+    }
+
     /// The rebuilds of data that may be from level 1.
-    fn upgrades(&self) -> impl Iterator<Item = &Derived> {
+    pub(super) fn upgrades(&self) -> impl Iterator<Item = &Derived> {
         let checks = self.rebuilds.iter().filter(|(_, rebuild)| rebuild.is_upgrade);
         checks
             .map(|(name, _)| name)

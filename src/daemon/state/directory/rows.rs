@@ -8,7 +8,12 @@ use isx_protocol::key::{Position, RowKind, row_key};
 
 /// Writes a row of a table.
 pub(super) fn put<T: Serialize>(state: &mut dyn State, table: u8, id: &[u8], value: &T) {
-    state.put(row(table, id), Some(codec::encode(value)));
+    put_bytes(state, table, id, codec::encode(value));
+}
+
+/// The same for an encoded value.
+pub(super) fn put_bytes(state: &mut dyn State, table: u8, id: &[u8], value: Bytes) {
+    state.put(row(table, id), Some(value));
 }
 
 /// Removes a row of a table.

@@ -97,7 +97,11 @@ impl Directory {
     pub(super) fn expire_tokens(&mut self, state: &mut dyn State) {
         let wall_ms = self.wall_ms;
         self.remove_http_tokens(|_, token| token.ends_ms <= wall_ms, state);
-        let ended = self.tokens.iter().filter(|(_, token)| token.ends_ms <= wall_ms);
+        self.remove_join_tokens(|token| token.ends_ms <= wall_ms, state);
+    }
+
+    pub(super) fn remove_join_tokens(&mut self, goes: impl Fn(&TokenView) -> bool, state: &mut dyn State) {
+        let ended = self.tokens.iter().filter(|(_, token)| goes(token));
         let ended: Vec<TokenHash> = ended.map(|(&hash, _)| hash).collect();
         for hash in ended {
             self.remove_token(hash, state);

@@ -44,7 +44,9 @@ impl Directory {
             }
             None => {}
         }
-        self.put_user(name, role, by, None, state)
+        let response = self.put_user(name, role, by, None, state);
+        self.list_users(state);
+        response
     }
 
     /// A second removal answers what the first did.
@@ -60,6 +62,7 @@ impl Directory {
                 let wall_ms = self.wall_ms;
                 let response = self.put_user(name, known.role, by, Some(wall_ms), state);
                 self.bar_removed_users(state);
+                self.end_orphaned_tokens(state);
                 let (user, rate) = (name.to_owned(), None);
                 self.set_quota(&isx_protocol::quota::QuotaChange::Rate { user, rate }, state);
                 response

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::knobs;
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
+use isx_protocol::erasure::Cursor;
 use isx_protocol::history::wire::ShardHistory;
 use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::key::Position;
@@ -30,15 +31,23 @@ pub enum HistoryCommand {
         keep_ms: u64,
     },
     Trim(HistoryTrim),
+    /// The erasure of level 3, which removes only the entity's history rows.
     Erase {
         entity: Position,
         resume: Bytes,
         id: RequestId,
         user: String,
     },
+    /// One step of an [erasure](isx_protocol::erasure).
+    Erasure {
+        entity: Position,
+        cursor: Box<Cursor>,
+        id: RequestId,
+        user: String,
+    },
 }
 
-/// Removes the rows that the leader has found expired. Rows never change, so apply need not read them again.
+/// Removes the rows that the leader has found expired. Apply need not read them again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryTrim {
     /// The shard must still have this epoch and this revision of its history. Otherwise the rows may be gone, or wanted again.
@@ -141,9 +150,9 @@ pub(crate) struct Erased {
     pub(crate) resume: Option<Bytes>,
 }
 
-/// Removes the oldest rows of an entity, from `resume` on.
-pub(crate) fn erase(entity: &Position, resume: &Bytes, rows: &mut dyn State) -> Result<Erased, StateError> {
-    let ((start, end), mut erased, mut keys) = (row::range_of(entity), Erased::default(), Vec::new());
+/// Removes the oldest rows of this range, from `resume` on.
+pub(crate) fn erase((start, end): (Bytes, Bytes), resume: &Bytes, rows: &mut dyn State) -> Result<Erased, StateError> {
+    let (mut erased, mut keys) = (Erased::default(), Vec::new());
     rows.scan(resume.max(&start).min(&end), &end, &mut |key, value| {
         if keys.len() >= knobs::look_rows_max() || erased.bytes >= knobs::look_bytes_max() as u64 {
             erased.resume = Some(Bytes::copy_from_slice(key));

@@ -1,4 +1,4 @@
-//! The keys and values of history rows. A row is written once, and never changes.
+//! The keys and values of history rows. Only an erasure changes a row.
 //!
 //! ```text
 //! 05 entity 00 c request                 who made a call that waits for its handler

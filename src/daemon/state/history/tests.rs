@@ -42,8 +42,9 @@ fn versions(rows: &Rows, key: &str) -> Vec<u64> {
 fn trim(rows: &mut Rows, age_ms: u64, entity_bytes: u64) -> u64 {
     let limits = Limits {
         age_ms,
-        is_shortened: false,
+        cut_ms: 0,
         entity_bytes,
+        sample_bytes: 0,
     };
     let (mut pass, mut since_ms) = (Pass::new(&KeyRange::all_of("a"), limits, 100), 0);
     while !pass.is_finished() {

@@ -8,6 +8,7 @@ use super::row::{self, Times};
 use crate::budget::Budgeted;
 use crate::rows::{State, StateError};
 use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::quota::HistorySample;
 use isx_protocol::shard_clock::ShardClock;
 
 /// A step nominates at most this many bytes of keys.
@@ -18,10 +19,12 @@ const STEP_KEY_BYTES: usize = 512 << 10;
 pub struct Limits {
     /// Younger rows stay. Unit: ms.
     pub age_ms: u64,
-    /// Whether `age_ms` is below the service's retention, because of its size limit.
-    pub is_shortened: bool,
+    /// Older rows go, because of the service's size limit. Unit: ms by the shard's own clock.
+    pub cut_ms: u64,
     /// An entity with more loses its oldest rows. Unit: bytes.
     pub entity_bytes: u64,
+    /// The pass samples one of the rows that stay in about so many bytes.
+    pub sample_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -37,6 +40,10 @@ pub struct Pass {
     excess: Option<u64>,
     /// When the oldest row that stays was written, by the shard's own clock. Unit: ms.
     pub oldest_ms: u64,
+    /// The rows that stay, by the same clock.
+    pub sample: HistorySample,
+    /// The size of those since the last sampled one. Unit: bytes.
+    unsampled: u64,
 }
 
 impl Pass {
@@ -49,6 +56,11 @@ impl Pass {
             kept: (0, 0),
             excess: None,
             oldest_ms: now_ms,
+            sample: HistorySample {
+                until_ms: now_ms,
+                rows: Vec::new(),
+            },
+            unsampled: 0,
         }
     }
 
@@ -88,7 +100,7 @@ impl Pass {
         if self.is_finished() {
             self.revisits();
         }
-        trim.is_shortened = self.limits.is_shortened;
+
         result.map(|()| trim)
     }
 
@@ -115,13 +127,20 @@ impl Pass {
             row::decode_start::<Times>(key, value)?,
             (key.len() + value.len()) as u64,
         );
-        if clock.at(&self.entity).saturating_sub(times.shard_ms) >= self.limits.age_ms {
+        let written_ms = clock.when_due(&self.entity, times.shard_ms);
+        let is_expired = clock.at(&self.entity).saturating_sub(times.shard_ms) >= self.limits.age_ms;
+        if is_expired || written_ms < self.limits.cut_ms {
+            trim.is_shortened |= !is_expired;
             trim.since_ms = trim.since_ms.max(times.wall_ms + 1);
         } else if let Some(excess) = self.excess.as_mut().filter(|excess| **excess > 0) {
             *excess = excess.saturating_sub(bytes);
         } else {
             self.kept = (self.kept.0 + bytes, bytes);
-            self.oldest_ms = self.oldest_ms.min(clock.when_due(&self.entity, times.shard_ms));
+            self.oldest_ms = self.oldest_ms.min(written_ms);
+            self.unsampled += if self.excess.is_none() { bytes } else { 0 };
+            if self.unsampled > self.limits.sample_bytes {
+                self.sample.rows.push((written_ms, std::mem::take(&mut self.unsampled)));
+            }
             return Ok(false);
         }
         trim.rows.push(key.clone());

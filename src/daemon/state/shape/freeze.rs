@@ -5,6 +5,8 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::Epoch;
 use isx_protocol::shard_map::{Frozen, ShardDescriptor};
 
+pub const RETIRED: &str = "this cluster is retired, and serves nothing: a standby was promoted in its place";
+
 /// The refusal of a shard that a restore has yet to open.
 pub fn restoring(shard: &ShardDescriptor) -> Option<WireError> {
     shard.is_restoring().then(|| WireError {
@@ -13,10 +15,39 @@ pub fn restoring(shard: &ShardDescriptor) -> Option<WireError> {
     })
 }
 
+/// The refusal of a shard that serves nothing until a restore or an operator opens it.
+pub fn closed(shard: &ShardDescriptor) -> Option<WireError> {
+    let retired = || WireError {
+        retry_after_ms: 500,
+        ..WireError::new(Code::ShardHeld, RETIRED)
+    };
+    restoring(shard).or_else(|| shard.is_retired().then(retired))
+}
+
+/// Applies `Command::SetRetired`. False if the shard is in that state already.
+pub(crate) fn set_retired(state: &mut ShardState, epoch: Epoch, is_retired: bool) -> Result<bool, WireError> {
+    let shard = &mut state.shard;
+    if shard.is_retired() == is_retired {
+        return Ok(false);
+    }
+    if let Some(error) = busy(shard).or_else(|| restoring(shard)) {
+        return Err(error);
+    }
+    if shard.epoch != epoch {
+        return Err(WireError::new(
+            Code::StaleEpoch,
+            format!("{} has left epoch {epoch}", shard.id),
+        ));
+    }
+    shard.frozen = is_retired.then_some(Frozen::Retired);
+    state.enter_epoch(Epoch(epoch.0 + 1));
+    Ok(true)
+}
+
 /// The refusal of a write, where the shard is frozen at this moment of its clock.
 pub fn refusal(shard: &ShardDescriptor, shard_time_ms: u64) -> Option<WireError> {
     let Frozen::ByOperator { until_ms, .. } = shard.frozen? else {
-        return restoring(shard);
+        return closed(shard);
     };
     let left_ms = until_ms.checked_sub(shard_time_ms).filter(|&left_ms| left_ms > 0)?;
     let text = format!(
@@ -31,7 +62,7 @@ pub fn refusal(shard: &ShardDescriptor, shard_time_ms: u64) -> Option<WireError>
 
 /// Applies `Command::Freeze`. False where the shard is frozen like that already.
 pub(crate) fn apply(state: &mut ShardState, for_ms: u64, wall_ms: u64) -> Result<bool, WireError> {
-    if let Some(error) = busy(&state.shard).or_else(|| restoring(&state.shard)) {
+    if let Some(error) = busy(&state.shard).or_else(|| closed(&state.shard)) {
         return Err(error);
     }
     let frozen = (for_ms > 0).then(|| Frozen::ByOperator {

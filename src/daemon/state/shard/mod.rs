@@ -18,6 +18,7 @@ use crate::released;
 use crate::rows::{State, StateError};
 use isx_protocol::client_record::{ClientRecords, RecordBefore};
 use isx_protocol::extension::ShardExtension;
+use isx_protocol::generation;
 use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::key::{KeyOrder, Position};
 use isx_protocol::reclaim::{Floors, Residue};
@@ -170,8 +171,14 @@ impl ShardState {
     /// must decide, since after a restart a parent's log may be applied again over rows that its child got by a snapshot, and
     /// then changes nothing.
     pub fn next_place(&mut self) -> u64 {
-        self.history += 1;
+        self.history = self.place() + 1;
         self.history
+    }
+
+    /// The place of a reader that has seen all changes.
+    pub fn place(&self) -> u64 {
+        let first = generation::origin(self.history) + u64::from(self.apply_level().has_empty_place());
+        self.history.max(first)
     }
 
     /// A request has come, and says which others have been answered.
@@ -188,6 +195,7 @@ impl ShardState {
             wall_ms,
             shard_time_ms: self.clock.at(entity),
             change_at: self.next_place(),
+            is_relinking: self.extension.is_relinking,
         }
     }
 
@@ -198,7 +206,8 @@ impl ShardState {
             order: self.order(),
             wall_ms,
             shard_time_ms: self.clock.at(&self.order().place(entity.clone())),
-            change_at: self.history + 1,
+            change_at: self.place() + 1,
+            is_relinking: self.extension.is_relinking,
         }
     }
 

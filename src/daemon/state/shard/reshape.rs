@@ -2,6 +2,7 @@
 use super::ShardState;
 use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::KeyRange;
+use isx_protocol::shard_map::Frozen;
 use isx_protocol::shard_map::{ABSORBED_KEPT, ShardDescriptor};
 
 impl ShardState {
@@ -85,6 +86,7 @@ impl ShardState {
         self.clients.take_over(clients, self.clock.now_ms());
         if schema.revision > self.schema.revision {
             self.take_schema(schema.clone());
+            self.extension.is_relinking |= extension.is_relinking;
         }
     }
 
@@ -128,7 +130,7 @@ impl ShardState {
             right.range
         );
         self.shard.range.end = right.range.end.clone();
-        self.shard.frozen = None;
+        self.shard.frozen = (self.shard.is_retired() || right.is_retired()).then_some(Frozen::Retired);
         self.enter_epoch(Epoch(self.shard.epoch.max(right.epoch).0 + 1));
         let absorbed = &mut self.shard.absorbed;
         absorbed.extend(right.absorbed.iter().copied().chain([right.id]));

@@ -42,6 +42,7 @@ pub(crate) fn context(nth: u64) -> Context {
         wall_ms: nth,
         shard_time_ms: nth,
         change_at: nth,
+        is_relinking: false,
     }
 }
 

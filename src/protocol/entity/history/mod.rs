@@ -304,6 +304,12 @@ impl Event {
         }
     }
 
+    /// Whether `data` is a patch, which can have the documents of children.
+    #[doc(hidden)]
+    pub fn may_contain_children(&self) -> bool {
+        self.action == "patch" && !self.is_handler
+    }
+
     /// Whether it has erased the entity's earlier history.
     pub fn is_erasure(&self) -> bool {
         self.action == wire::ERASE_ACTION && matches!(self.source, EventSource::Request { .. })

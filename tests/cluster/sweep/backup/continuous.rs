@@ -389,7 +389,7 @@ fn a_standby_splits_its_shards_as_they_grow() {
 
 #[test]
 #[ignore = "sweep"]
-fn a_failed_planned_promotion_undoes_only_its_own_freeze() {
+fn a_failed_planned_promotion_lets_its_source_serve_again() {
     let script = r#"
         new_cluster a 3; isxctl backup follow --to b --once
         for name in second first; do
@@ -401,17 +401,16 @@ fn a_failed_planned_promotion_undoes_only_its_own_freeze() {
         use a; follow --to b; stop collector KILL; use first
         for signal in INT TERM; do
             $promote &> $signal.log & echo $! > promote.pid
-            await 'grep -q "old is frozen" $signal.log'
+            await 'grep -q "old is retired" $signal.log'
             kill -HUP $(cat promote.pid)
-            stop promote $signal; grep 'old takes writes again' $signal.log
+            stop promote $signal; grep 'old serves again' $signal.log
             isxctl --context old campaign put $signal --data {}
         done
         use a; follow --to b; use first
         says 'three replicas' $promote
         [ "$(isxctl campaign list -o name | xargs)" = "INT TERM" ]
         stop collector KILL; use second
-        fails 5 'frozen already' $promote
-        says 'frozen by an operator' isxctl --context old shard list"#;
+        fails 4 'another successor' $promote"#;
     on(&Sandbox::empty(), "a", script);
 }
 

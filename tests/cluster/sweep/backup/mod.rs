@@ -69,3 +69,10 @@ fn backups_work_on_s3() {
         &format!("PORTS='{ports}'; . \"$REPO/tests/cluster/sweep/backup/s3.sh\""),
     );
 }
+
+#[test]
+#[ignore = "sweep"]
+fn a_large_round_crosses_a_slow_link() {
+    let script = r#". "$REPO/tests/cluster/backup/fail_closed.sh"; a_large_round_crosses_a_slow_link"#;
+    on(&Sandbox::empty(), "a", script);
+}

@@ -21,12 +21,14 @@ use isx_state::backup::follow::{ask_directory, at_every_shard};
 use super::create;
 use super::report::{one_line, report};
 use crate::args::{size_within, within};
-use crate::backup::{Access, Chain, Link, Repository};
+use crate::backup::{Chain, Destination, Link, Repository};
+use crate::command::standby::patiently;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{now_ms, timestamp};
 use crate::signals::Signals;
+use isx_state::backup::retirement;
 
 pub(super) use self::claim::unfollow;
 
@@ -45,11 +47,8 @@ const CLOCK_STEP_MS_MAX: u64 = 60_000;
 
 #[derive(Debug, Clone, Args)]
 pub struct FollowArgs {
-    /// Destination: a directory on this machine, or s3://BUCKET/PREFIX
-    #[arg(long, value_name = "DEST")]
-    to: String,
     #[command(flatten)]
-    access: Access,
+    destination: Destination,
     /// Take a full backup when the newest one is this old; a restore replays the changes since then
     #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = within(SpanRange::new(60_000, 365 * 86_400_000)))]
     base_every: Duration,
@@ -61,13 +60,17 @@ pub struct FollowArgs {
     once: bool,
 }
 
-/// What the three tasks share.
+/// What the collector's tasks share.
 struct Follower<'a> {
     env: &'a Environment,
     args: &'a FollowArgs,
     link: &'a Link,
     repository: &'a Repository,
     name: &'a str,
+    /// The cluster and its ancestors.
+    lineage: Vec<String>,
+    /// How many of the directory's erasures this process has stored.
+    erasures: Cell<u64>,
     /// The chain that is being written, and the frontier of its last stored round.
     stored: RefCell<Option<(Chain, Frontier)>>,
     /// A journal, and the round that must be settled before one of its bases can be restored.
@@ -77,6 +80,8 @@ struct Follower<'a> {
     last_round: Cell<u64>,
     round_error: RefCell<Option<CtlError>>,
     base_error: RefCell<Option<CtlError>>,
+    erasure_error: RefCell<Option<CtlError>>,
+    retirement_error: RefCell<Option<CtlError>>,
 }
 
 /// Whether repeating the request is of no use.
@@ -91,8 +96,9 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         return Err(CtlError::new(exit::REFUSED, text).next("isxctl status"));
     }
     let unclaimed = claim::wait_for_turn(env, &link).await?;
-    let repository = Repository::open(&args.to, &args.access, true, env.notifier()).await?;
+    let repository = args.destination.open(env, &link, &own.catalog).await?;
     env.changes_here();
+    repository.allow_rounds().await?;
     let name = claim::claim(&link, unclaimed).await?;
     let follower = Follower {
         env,
@@ -100,19 +106,25 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         link: &link,
         repository: &repository,
         name: &name,
+        lineage: own.catalog.lineage(&link.client.cluster().to_string()),
+        erasures: Cell::default(),
         stored: RefCell::default(),
         base_needs: Cell::default(),
         first_round: Cell::default(),
         last_round: Cell::default(),
         round_error: RefCell::default(),
         base_error: RefCell::default(),
+        erasure_error: RefCell::default(),
+        retirement_error: RefCell::default(),
     };
     let following = async {
         tokio::select! {
             Err(error) = follower.collect() => Err(error),
             Err(error) = follower.keep_reporting() => Err(error),
             ended = follower.catch_up(), if args.once => ended,
+            never = follower.watch_for_successor() => match never {},
             never = follower.take_bases() => match never {},
+            never = follower.keep_storing_erasures() => match never {},
         }
     };
     let ended = Signals::catch()?.interrupt(following).await;
@@ -123,7 +135,7 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
     link.client.close().await;
     let time = follower.restorable_ms().map(timestamp);
     let text = match &time {
-        Some(time) => format!("{} can restore up to {time}\n", args.to),
+        Some(time) => format!("{} can restore up to {time}\n", args.destination.to),
         None => "stopped before the first full backup was complete\n".to_owned(),
     };
     failure.map_or_else(
@@ -151,7 +163,7 @@ impl Follower<'_> {
                 && time_ms >= *wanted_ms.get_or_insert(now_ms().next_multiple_of(1_000))
                 && self.stored.borrow().as_ref().is_some_and(is_current)
             {
-                return Ok(());
+                return self.store_erasures().await;
             }
             match self.error() {
                 Some(error) if worked.elapsed() > self.link.patience => return Err(error),
@@ -163,7 +175,14 @@ impl Follower<'_> {
     }
 
     fn error(&self) -> Option<CtlError> {
-        self.round_error.borrow().clone().or(self.base_error.borrow().clone())
+        [
+            &self.round_error,
+            &self.base_error,
+            &self.erasure_error,
+            &self.retirement_error,
+        ]
+        .iter()
+        .find_map(|slot| slot.borrow().clone())
     }
 
     /// Prints the first of a series of failures, and the end of the series.
@@ -297,7 +316,7 @@ impl Follower<'_> {
                 self.tolerate(self.report(false).await).await?;
                 self.env.say(&format!(
                     "following; {} can restore to any second from now on",
-                    self.args.to
+                    self.args.destination.to
                 ));
                 was_restorable = true;
             }
@@ -341,6 +360,49 @@ impl Follower<'_> {
         }
     }
 
+    async fn store_erasures(&self) -> Result<(), CtlError> {
+        let skip = self.erasures.get();
+        let new = self.link.erasures(skip).await?;
+        if let count @ 1.. = new.len() as u64 {
+            self.repository.check_mounted().await?;
+            self.repository.add_erasures(&self.lineage, new).await?;
+            self.repository.check_mounted().await?;
+            self.erasures.set(skip + count);
+        }
+        Ok(())
+    }
+
+    async fn keep_storing_erasures(&self) -> Infallible {
+        loop {
+            sleep(ROUND_EVERY).await;
+            self.note(
+                &self.erasure_error,
+                "storing erasures",
+                self.store_erasures().await.err(),
+            );
+        }
+    }
+
+    /// Retires the cluster if a standby was promoted that could not reach it.
+    async fn watch_for_successor(&self) -> Infallible {
+        let mut retired_for = None;
+        loop {
+            let checked = async {
+                let successor = self.repository.successor(&self.lineage[0]).await?;
+                if let Some(new) = successor.as_ref().filter(|_| successor != retired_for) {
+                    patiently(self.link, async || retirement::retire(self.link, new).await).await?;
+                    self.env.say_in_any_format(&format!(
+                        "warning: cluster {new} was promoted, so this cluster is retired"
+                    ));
+                }
+                retired_for = successor;
+                Ok(())
+            };
+            self.note(&self.retirement_error, "looking for a successor", checked.await.err());
+            sleep(REPORT_EVERY).await;
+        }
+    }
+
     async fn take_bases(&self) -> Infallible {
         let mut checked: Option<(u64, Instant)> = None;
         loop {
@@ -373,7 +435,7 @@ impl Follower<'_> {
         self.link.is_exhausted.set(false);
         let taken = create::take(self.env, self.link, self.repository, self.args.rate).await;
         let ended = taken.as_ref().map(|_| exit::OK).map_err(Clone::clone);
-        report(self.env, BackupCommand::Create, &self.args.to, &ended).await;
+        report(self.env, BackupCommand::Create, &self.args.destination.to, &ended).await;
         let (manifest, _) = taken?;
         self.env.say(&format!("took full backup {}", manifest.id));
         self.look_at_bases(chain).await?;

@@ -289,3 +289,37 @@ impl Child<'_> {
         }
     }
 }
+
+/// Gives each child without a key one that follows from its parent's key and its place, so that a second import finds the same
+/// children. `None` if all have keys.
+pub(super) fn with_keys(parent: &str, key: &str, schema: &Schema) -> Option<bytes::Bytes> {
+    if schema.children.is_empty() {
+        return None;
+    }
+    let (mut parent, mut is_changed) = (Document::parse(parent.as_bytes()).ok()?, false);
+    for relation in &schema.children {
+        let Some(items) = parent
+            .field(&relation.field)
+            .and_then(|list| isx_protocol::schema::document::items(list).ok())
+        else {
+            continue;
+        };
+        let mut lacked_key = false;
+        let keyed = Vec::from_iter(items.iter().zip(1..).map(|(item, place): (_, u32)| {
+            match Document::parse(item.as_bytes()) {
+                Ok(mut child) if child.field(&relation.key).is_none_or(|key| key == "null") => {
+                    lacked_key = true;
+                    let key = format!("{key}:{}:{place}", relation.field);
+                    child.set(&relation.key, serde_json::Value::from(key).to_string());
+                    String::from_utf8_lossy(&child.encode()).into_owned()
+                }
+                _ => item.to_string(),
+            }
+        }));
+        if lacked_key {
+            parent.set(&relation.field, format!("[{}]", keyed.join(",")));
+            is_changed = true;
+        }
+    }
+    is_changed.then(|| parent.encode())
+}

@@ -71,6 +71,7 @@ impl<'a> Flow<'a> {
         let writer = Arc::new(Writer {
             client: client.clone(),
             patience: plan.args.patience,
+            may_remove: plan.args.replace,
             parents: Default::default(),
             schema,
             stored_children,

@@ -34,9 +34,12 @@ pub struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     options: Options,
-    /// What to do with a key that the file repeats; defaults to replace for plain JSON with one key field, and otherwise to reject
+    /// What to do with a key that the file repeats; the default rejects the later record
     #[arg(long, value_enum, value_name = "ACTION")]
     duplicates: Option<Duplicates>,
+    /// Let a record remove the fields that it lacks from a stored entity
+    #[arg(long, conflicts_with = "merge")]
+    replace: bool,
     /// Number of concurrent requests
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=4096))]
     parallel: u32,

@@ -21,6 +21,7 @@ use isx_protocol::schema::{Document, Pool, Schema};
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// A record that is retried for this long is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
+const NAMED_FIELDS_MAX: usize = 5;
 const PARENTS_CACHED_MAX: usize = 10_000;
 
 /// A service and a key.
@@ -84,7 +85,8 @@ impl Put {
             Some((relation.service.clone(), key))
         });
         let (parents, key) = (parents.collect(), entity.key.clone());
-        let document = Bytes::from(std::mem::take(&mut entity.document));
+        let keyed = schema.and_then(|schema| children::with_keys(&entity.document, &key, schema));
+        let document = keyed.unwrap_or_else(|| std::mem::take(&mut entity.document).into());
         let (expires_ms, mut confirmed) = (entity.expires_ms, entity.confirmed);
         // Sums of pools that the service does not declare have no meaning there.
         confirmed.retain(|name, _| pools.is_none_or(|pools| pools.iter().any(|pool| pool.field == *name)));
@@ -184,6 +186,8 @@ pub(super) fn while_reading(mut error: ClientError, relation: &str, service: &st
 pub(super) struct Writer {
     pub(super) client: Client,
     pub(super) patience: Duration,
+    /// Whether a record may remove fields of a stored entity or child.
+    pub(super) may_remove: bool,
     /// Parents that are known not to be deleted.
     pub(super) parents: Mutex<HashSet<Parent>>,
     pub(super) schema: Option<Schema>,
@@ -284,6 +288,20 @@ impl Writer {
         {
             let carried = put.children(self.schema.as_ref());
             put.of_children = Some(Box::pin(stored.losses(&put.write, carried)).await?);
+        }
+        let losses = put.before.iter().flatten().chain(&put.of_children);
+        let removed = Vec::from_iter(
+            losses
+                .flat_map(|losses| &losses.removed)
+                .take(NAMED_FIELDS_MAX)
+                .map(|path| format!("`{path:.60}`")),
+        );
+        // `--duplicates replace` allows that for the entity of an earlier record.
+        if !removed.is_empty() && !self.may_remove && !put.is_repeat {
+            return Ok(Outcome::Rejected(format!(
+                "it would remove {} from the stored entity; pass --merge to keep what the record lacks, or --replace to remove it",
+                removed.join(", ")
+            )));
         }
         let written = self.client.write(put.write.clone()).await?;
         let before = put.before.take().flatten();

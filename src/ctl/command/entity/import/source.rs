@@ -47,7 +47,6 @@ struct Source<'a> {
     runtime: Handle,
     keys: KeySet,
     is_table: bool,
-    has_unique_keys: bool,
     has_keyless_children: bool,
     has_shared_children: bool,
     has_undeclared_pools: bool,
@@ -68,7 +67,6 @@ pub(super) fn spawn(input: Stream, plan: Plan, schema: Result<Option<Schema>, Ct
             runtime,
             keys: KeySet::new(),
             is_table: false,
-            has_unique_keys: false,
             has_keyless_children: false,
             has_shared_children: false,
             has_undeclared_pools: false,
@@ -92,7 +90,7 @@ pub(super) fn spawn(input: Stream, plan: Plan, schema: Result<Option<Schema>, Ct
 
 impl Sink for Source<'_> {
     fn detected(&mut self, mut detected: Detected) {
-        (self.is_table, self.has_unique_keys) = (detected.is_table, detected.has_unique_keys);
+        self.is_table = detected.is_table;
         if self.schema.is_err() {
             detected.notes = vec!["the schema cannot be read, so the records are not matched to it".to_owned()];
         }
@@ -130,13 +128,7 @@ impl Source<'_> {
         let mut put = entity.and_then(|entity| self.prepare(entity, is_skipped));
         if let Ok(Some(checked)) = &mut put {
             checked.is_repeat = !self.keys.insert(&checked.write.key)?;
-            if checked.is_repeat
-                && self
-                    .plan
-                    .args
-                    .duplicates
-                    .map_or(self.has_unique_keys, |action| action == Duplicates::Reject)
-            {
+            if checked.is_repeat && self.plan.args.duplicates != Some(Duplicates::Replace) {
                 put = Err(format!(
                     "an earlier record has the key `{}` too; check --key-field, or pass --duplicates replace",
                     checked.write.key

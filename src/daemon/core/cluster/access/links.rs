@@ -58,8 +58,25 @@ impl Links<'_> {
             }
             Part::Edit(edit) => self.edit(service, edit.path.root().0, &edit.value),
             Part::Send { to, body } => self.message(service, to, body),
-            Part::SetTimer(timer) => self.message(service, &[Position::new(service, "")], &timer.body()),
-            _ => Ok(()),
+            Part::SetTimer(timer) | Part::RestoreTimer { timer, .. } => {
+                self.message(service, &[Position::new(service, "")], &timer.body())
+            }
+            Part::Require(_)
+            | Part::IfExists
+            | Part::If(_)
+            | Part::Delete
+            | Part::Ttl(_)
+            | Part::ExpireAt(_)
+            | Part::Reserve { .. }
+            | Part::Confirm { .. }
+            | Part::Cancel { .. }
+            | Part::Refund { .. }
+            | Part::Forget { .. }
+            | Part::Reset { .. }
+            | Part::Return
+            | Part::CancelTimer(_) => Ok(()),
+            // The type is open, so the compiler cannot demand a rule for a new part.
+            _ => Err("this part of a commit needs a user without a scope".to_owned()),
         })
     }
 
@@ -128,13 +145,28 @@ impl Links<'_> {
         for receiver in BTreeSet::from_iter(to.iter().map(|to| to.parts().0)) {
             match body {
                 Body::Put { document } | Body::Merge { patch: document } => self.document(receiver, document, false)?,
-                Body::Call { action, params } => {
+                Body::Call { action, params }
+                | Body::Timer { action, params, .. }
+                | Body::Ask { action, params, .. } => {
                     let Ok(params) = Document::parse(params) else { continue };
                     for (parameter, field) in self.assignments([sender, receiver], action)? {
                         self.value(vec![field], params.field(&parameter).unwrap_or("null"))?;
                     }
                 }
-                _ => {}
+                // These put no value into a field.
+                Body::Delete
+                | Body::Detach { .. }
+                | Body::Attach { .. }
+                | Body::Leave { .. }
+                | Body::Reserve { .. }
+                | Body::Confirm { .. }
+                | Body::Cancel { .. }
+                | Body::Decided { .. }
+                | Body::Refused { .. }
+                | Body::Cancelled { .. }
+                | Body::Settlement(_)
+                | Body::Reply { .. }
+                | Body::Answer { .. } => {}
             }
         }
         Ok(())

@@ -36,14 +36,21 @@ fn row() -> Bytes {
     local_row(b"\x03\0access")
 }
 
+fn users_row() -> Bytes {
+    local_row(b"\x03\0users")
+}
+
 impl AccessControl {
     pub(crate) fn load(state: &dyn State) -> Result<Self, StateError> {
-        let list: AccessList = match state.get(&row()) {
-            Ok(Some(row)) => {
-                codec::decode(&row).map_err(|error| StateError::Malformed(format!("access list: {error}")))?
+        let malformed = |error| StateError::Malformed(format!("access list: {error}"));
+        let list = match state.get(&row()).and_then(|list| Ok((list, state.get(&users_row())?))) {
+            Ok((Some(row), users)) => {
+                let mut list = AccessList::from_row(&row).map_err(malformed)?;
+                list.users = users.map(|row| codec::decode(&row)).transpose().map_err(malformed)?;
+                list
             }
             // The first map brings it again.
-            Ok(None) | Err(StateError::Checksum { .. }) => AccessList::default(),
+            Ok((None, _)) | Err(StateError::Checksum { .. }) => AccessList::default(),
             Err(error) => return Err(error),
         };
         Ok(Self {
@@ -72,7 +79,10 @@ impl AccessControl {
         let is_unsaved = self.is_unsaved();
         if is_unsaved {
             self.saved_version = self.list.version;
-            state.put(row(), Some(codec::encode(&*self.list)));
+            state.put(row(), Some(self.list.to_row()));
+            if let Some(users) = &self.list.users {
+                state.put(users_row(), Some(codec::encode(users)));
+            }
         }
         is_unsaved
     }

@@ -24,6 +24,9 @@ pub(super) fn check<'r>(
         Request::Write { write, .. } => {
             return check_write(scope, write).map(|()| Some(write));
         }
+        Request::ShowPair { with, .. } | Request::Activities { with: Some(with), .. } if !scope.reveals(with) => {
+            entity(scope, with)?
+        }
         Request::Get { .. }
         | Request::History { .. }
         | Request::Retained { .. }

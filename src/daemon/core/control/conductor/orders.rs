@@ -8,6 +8,7 @@ use isx_placement::plan::{self, BlockCode, Blocker, Goals};
 use isx_placement::restart;
 use isx_placement::rules::{self, Rule, RuleReport};
 use isx_protocol::access_list::AccessChange;
+use isx_protocol::edit::EDITS_MAX;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::message::Role;
@@ -71,6 +72,20 @@ impl Conductor {
                 Err(refused(&format!("rule {} can't be met", rule.name), &blockers))
             }
             Order::SetRouter(settings) => settings.check().or_else(bad),
+            Order::Set(edits) if edits.len() > EDITS_MAX => bad(format!("one order can have {EDITS_MAX} edits")),
+            Order::Set(edits) => {
+                see.directory.require_level_4("changing single settings")?;
+                edits.iter().try_for_each(|edit| {
+                    // A value that is wrong in itself must not pass for a conflict.
+                    self.check_values(see, &edit.clone().overwriting(RequestId(0)), by)?;
+                    self.check_values(see, &see.directory.merge_edit(edit)?, by)
+                })
+            }
+            Order::Expel { node } => {
+                see.directory.require_level_4("expelling a node")?;
+                let stopped = isx_placement::check::ok_to_stop(&self.view_for_stopping(see), &[*node]);
+                stopped.map_err(|blockers| refused(&format!("{node} can't be expelled now"), &blockers))
+            }
             Order::Mark {
                 shard,
                 change: MarkChange::Pin(pin),

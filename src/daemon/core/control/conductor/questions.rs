@@ -63,6 +63,7 @@ impl Conductor {
             )?)),
             Request::BackupDirectory(step) => match *step {
                 DirectoryStep::Catalog => Verdict::Answer(see.directory.answer_catalog(see.clock.wall_ms)),
+                DirectoryStep::Erasures { skip } => Verdict::Answer(see.directory.answer_erasures(skip)),
                 DirectoryStep::Recovery(RecoveryStep::Show) => Verdict::Answer(see.directory.answer_recovery()),
                 DirectoryStep::Follow(FollowStep::Show) => Verdict::Answer(see.directory.answer_follower()),
                 DirectoryStep::Standby { ref step, .. } if **step == StandbyStep::Show => {
@@ -140,6 +141,10 @@ impl Conductor {
             request,
             Request::MayStop { .. }
                 | Request::StartOp { .. }
+                | Request::Order {
+                    order: isx_protocol::operator::Order::Expel { .. },
+                    ..
+                }
                 | Request::Question(Question::Plan { .. } | Question::RestartOrder { .. })
         );
         if is_about_copies {
@@ -231,6 +236,20 @@ impl Conductor {
     }
 
     /// How a service is cut and copied must be possible, and must not cut and merge the same shards in turn.
+    /// Checks the values of a request that overwrites settings.
+    pub(super) fn check_values(&self, see: &Seen<'_>, request: &Request, by: &str) -> Result<(), WireError> {
+        match request {
+            Request::SetSettings { settings, .. } => {
+                check_settings(settings).map_err(|text| WireError::new(Code::BadRequest, text))
+            }
+            Request::SetService {
+                name, replicas, sizes, ..
+            } => self.check_service(see, name, *replicas, *sizes),
+            Request::Order { order, .. } => self.check_order(see, order, by),
+            _ => Ok(()),
+        }
+    }
+
     fn check_service(&self, see: &Seen<'_>, name: &str, replicas: u32, sizes: ShardSizes) -> Result<(), WireError> {
         check_copies(replicas)?;
         let bad = |text: String| Err(WireError::new(Code::BadRequest, format!("{text}; nothing was changed")));

@@ -26,6 +26,7 @@ pub(super) struct Run {
     number: u64,
     /// The catalog's revision when `revisions` was computed.
     planned_at: Option<u64>,
+    level: u32,
     /// The services to walk, each with the schema revision that its shards must have.
     revisions: BTreeMap<String, u64>,
     /// Where the next page starts, or `None` after the last.
@@ -108,6 +109,7 @@ impl Conductor {
 impl Run {
     /// Leaves out the services that were dropped, and an index that no schema declares any more.
     fn plan(&mut self, name: &Derived, directory: &Directory) {
+        self.level = directory.level();
         let revision = directory.catalog.revision();
         if self.planned_at.replace(revision) == Some(revision) {
             return;
@@ -186,6 +188,7 @@ impl Run {
             revision: 0,
             cursor: self.cursor.clone().unwrap_or_default(),
             tasks: tasks.to_vec(),
+            level: self.level,
         };
         step.revision = self.revisions.get(step.position().parts().0).copied().unwrap_or(0);
         step

@@ -55,10 +55,10 @@ pub(super) fn news(
         return Ok(Some((Response::Error(error), RouteHint::find(map, &first))));
     }
     for after in ranges.iter().filter_map(|since| since.after) {
-        if let Err(error) = generation::check_place(shard.service(), after, replica.history) {
+        if let Err(error) = generation::check_place(shard.service(), after, replica.place()) {
             return Ok(Some((Response::Error(error), None)));
         }
-        if replica.shard.sealed.is_some() && generation::origin(after) > replica.history {
+        if replica.shard.sealed.is_some() && generation::origin(after) > replica.place() {
             // The reader follows a newer service, and the news of the drop has not reached this node.
             return Ok(Some((Response::Error(seal::refusal(&replica.shard)), None)));
         }
@@ -72,15 +72,15 @@ pub(super) fn news(
     let range = covered(ranges, shard);
     let mut wanted: Vec<Since> = ranges.to_vec();
     wanted.retain_mut(|since| {
-        since.after = since.after.map(|after| after.max(generation::origin(replica.history)));
+        since.after = since.after.map(|after| after.max(generation::origin(replica.place())));
         let end = since.range.end.clone();
         since.range.end = end.min(range.end.clone());
         since.range.start < since.range.end
     });
     let is_missing = |since: &&Since| {
-        let after = since.after.unwrap_or(replica.history);
+        let after = since.after.unwrap_or(replica.place());
         // Beyond the end: this is not the history that was read before.
-        after > replica.history || !replica.changes.reach(&since.range, after)
+        after > replica.place() || !replica.changes.reach(&since.range, after)
     };
     if let Some(since) = wanted.iter().find(is_missing) {
         if since
@@ -108,7 +108,7 @@ pub(super) fn news(
     let mut changed = Changed {
         items: Vec::new(),
         range,
-        at: replica.history,
+        at: replica.place(),
         is_all: true,
         is_resync: false,
         shard: shard.clone(),
@@ -164,7 +164,7 @@ fn resync(
     documents: bool,
     state: &Budgeted<'_>,
 ) -> Result<Changed, StateError> {
-    let after = since.after.filter(|&after| after <= replica.history).unwrap_or(0);
+    let after = since.after.filter(|&after| after <= replica.place()).unwrap_or(0);
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut through, mut bad) = (since.range.end.clone(), None);
     state.scan_with_removed(&since.range.start.0, &since.range.end.0, &mut |row, value| {
@@ -214,7 +214,7 @@ fn resync(
             start: since.range.start.clone(),
             end: through,
         },
-        at: replica.history,
+        at: replica.place(),
         is_resync: true,
         shard: replica.shard.range.clone(),
     })

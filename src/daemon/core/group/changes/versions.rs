@@ -76,7 +76,7 @@ impl<'a> Answer<'a> {
                 sent.insert(&noted.position, version);
             }
         }
-        let at = self.replica.history;
+        let at = self.replica.place();
         Ok(last.map(|_| self.finish(range, at, (true, false))))
     }
 
@@ -110,7 +110,7 @@ impl<'a> Answer<'a> {
     ///
     /// An entity whose versions exceed an answer begins one of its own, which covers only that key and ends at an earlier place.
     pub(super) fn by_entity(mut self, since: &Since) -> Result<Response, StateError> {
-        let (start, history) = (&since.range.start, self.replica.history);
+        let (start, history) = (&since.range.start, self.replica.place());
         let after = since.after.filter(|&after| after <= history).unwrap_or(0);
         let (mut end, mut at, mut result) = (since.range.end.clone(), history, Ok(()));
         let (rows, mut is_first) = (self.rows, true);

@@ -110,7 +110,7 @@ impl Watcher {
         let changed = Changed {
             items: Vec::new(),
             range: covered(ranges, &replica.shard.range),
-            at: stands_at.unwrap_or(replica.history),
+            at: stands_at.unwrap_or(replica.place()),
             is_all: !self.is_due,
             is_resync: false,
             shard: replica.shard.range.clone(),
@@ -260,7 +260,7 @@ impl Watchers {
             match news(replica, &watcher.read.request, map, state, &mut documents) {
                 Ok(None) => {
                     watcher.is_due = false;
-                    watcher.pass(replica.history);
+                    watcher.pass(replica.place());
                     return true;
                 }
                 Ok(Some((response, hint))) => requests.answer(watcher.read.waiting, response, hint, None, turn),
@@ -269,7 +269,7 @@ impl Watchers {
             requests.answered.count(&turn.effects[before..]);
             false
         });
-        queue.passed = replica.history;
+        queue.passed = replica.place();
         if queue.has_due {
             requests.answered.leave(shard);
         }
@@ -330,10 +330,10 @@ impl Watchers {
     }
 
     fn add(&mut self, replica: &Replica, mut watcher: Watcher) {
-        watcher.pass(replica.history);
+        watcher.pass(replica.place());
         let queue = self.by_shard.entry(replica.shard.id).or_insert_with(|| Queue {
             watchers: Vec::new(),
-            passed: replica.history,
+            passed: replica.place(),
             has_due: false,
         });
         queue.watchers.push(watcher);

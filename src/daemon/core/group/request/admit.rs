@@ -229,7 +229,13 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
         } => {
             *limit = (*limit).clamp(1, CHANGES_MAX);
             *wait_ms = (*wait_ms).min(CHANGES_WAIT_MS_MAX);
-            services.check(check_ranges(ranges)?)
+            let service = check_ranges(ranges)?;
+            // The key of a deleted entry is a value that its entity no longer has.
+            if let Some((indexed, _)) = isx_protocol::schema::index::parts(service) {
+                let text = format!("{service} is an index, which has no stream of changes; watch {indexed} instead");
+                return Err(WireError::new(Code::BadRequest, text));
+            }
+            services.check(service)
         }
         Request::AllocateIds { count, .. } if *count == 0 || *count > 100_000 => Err(WireError::new(
             Code::BadRequest,

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use super::Requests;
 use crate::replica::{Read, Replica};
 use crate::waiting::Waiting;
+use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
 use isx_state::time::Time;
 
@@ -42,9 +43,13 @@ impl Requests {
     /// A majority has confirmed the leadership since the request arrived.
     pub(crate) fn confirm(&mut self, read: Read) {
         match read.request {
-            Request::StartOp { .. } | Request::MayStop { .. } | Request::SetService { .. } => {
-                self.confirmed.permits.push_back(read)
-            }
+            Request::StartOp { .. }
+            | Request::MayStop { .. }
+            | Request::SetService { .. }
+            | Request::Order {
+                order: Order::Set(_) | Order::Expel { .. },
+                ..
+            } => self.confirmed.permits.push_back(read),
             _ => self.confirmed.questions.push_back(read),
         }
     }

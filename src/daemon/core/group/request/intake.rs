@@ -9,6 +9,7 @@ use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{self, KeyOrder, RowKind};
 use isx_protocol::request::{Change, Request, Write};
+use isx_protocol::schema::{ChildRelation, OnDelete};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
 use isx_state::entity::messages::outbox;
@@ -28,6 +29,8 @@ pub(crate) fn has_too_many(replica: &Replica, config: &NodeConfig, map: &ShardMa
     Some(error)
 }
 
+const RELINK_RETRY_MS: u32 = 200;
+
 /// The refusal of a write that the leader does not take now.
 pub(crate) fn takes_no(
     write: &Write,
@@ -40,6 +43,23 @@ pub(crate) fn takes_no(
     let shard = replica.shard.id;
     if let Some(error) = freeze::refusal_now(replica, now) {
         return Some(error);
+    }
+    let restricts_deletes = || {
+        let is_restricted = |relation: &ChildRelation| relation.on_delete == OnDelete::Refuse;
+        replica
+            .schema
+            .read()
+            .is_ok_and(|rules| rules.own.schema.children.iter().any(is_restricted))
+    };
+    if replica.extension.is_relinking && write.change.deletes() && restricts_deletes() {
+        let text = format!(
+            "the cluster is still finding the children of {}; nothing was done",
+            write.service
+        );
+        return Some(WireError {
+            retry_after_ms: RELINK_RETRY_MS,
+            ..WireError::new(Code::Busy, text)
+        });
     }
     let (outstanding, kept) = messages.outstanding(shard);
     let kept = outbox::outstanding_bytes(outstanding, kept);

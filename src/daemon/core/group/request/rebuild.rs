@@ -44,7 +44,8 @@ impl Reader<'_> {
     pub(super) fn rebuild(&self, step: &RebuildStep) -> Result<Response, StateError> {
         let shard = self.replica.shard.id;
         let sets_timers = matches!(step.name, Derived::Timers(_));
-        if !self.replica.has_served_level() || self.replica.schema.revision < step.revision {
+        let has_level = self.replica.has_served_level() && self.replica.level() >= step.level;
+        if !has_level || self.replica.schema.revision < step.revision {
             let text = format!("{shard} does not have the newest schema yet");
             return Ok(Response::Error(WireError::new(Code::SchemaBehind, text)));
         }

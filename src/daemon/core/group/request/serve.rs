@@ -8,6 +8,7 @@ use isx_state::entity::pools::outcomes;
 use isx_state::entity::pools::pool;
 use isx_state::entity::schemas::schema;
 use isx_state::entity::write::context::Delta;
+use isx_state::entity::write::effects::Rules;
 use isx_state::entity::write::machine;
 
 use crate::config::NodeConfig;
@@ -186,7 +187,12 @@ impl Reader<'_> {
 
     fn children(&self, parent: &Position, relation: &str, after: &str) -> Result<Response, StateError> {
         let children = schema::children(parent, relation, after, CHILDREN_PER_ANSWER, self.rows)?;
+        let rules = judge_to_read(self.replica, self.config.tells_messages)?;
+        let declared = rules
+            .ruleset()
+            .and_then(|rules| rules.own.schema.child_relation(relation));
         let of = |(key, row): (String, schema::ChildRow)| Child {
+            service: Some(declared.map(|relation| relation.service.clone()).unwrap_or_default()),
             key,
             attached: row.attached,
             feeds: row.feeds,

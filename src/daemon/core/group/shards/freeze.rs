@@ -8,7 +8,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 use isx_protocol::units::FREEZE;
-pub(crate) use isx_state::shape::freeze::{refusal, restoring};
+pub(crate) use isx_state::shape::freeze::{closed, refusal};
 use isx_state::shape::refusals::busy;
 use isx_state::shape::seal;
 use isx_state::time::Time;
@@ -26,7 +26,7 @@ pub(crate) fn refusal_now(replica: &Replica, now: Time) -> Option<WireError> {
 
 /// Whether the leader may propose a freeze, or its end (0).
 pub(crate) fn check_proposal(shard: &ShardDescriptor, for_ms: u64, map: &ShardMap) -> Result<(), WireError> {
-    if let Some(error) = busy(shard).or_else(|| restoring(shard)) {
+    if let Some(error) = busy(shard).or_else(|| closed(shard)) {
         return Err(error);
     }
     if shard.id == DIRECTORY_SHARD {

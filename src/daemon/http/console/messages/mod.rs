@@ -74,7 +74,7 @@ fn page(node: &impl Node, mut rows: Vec<Row>, next: Option<Cursor>) -> Answer {
     }
     let principal = node.principal();
     let page = json!({
-        "items": rows, "continue": next.map(|cursor| base32().encode(&codec::encode(&cursor))),
+        "items": rows, "continue": next.map(|cursor| node.seal(base32().encode(&codec::encode(&cursor)))),
         "user": principal.name, "role": principal.role,
     });
     Ok(super::answer("application/json", page.to_string().into()))

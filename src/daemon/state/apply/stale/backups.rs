@@ -27,7 +27,11 @@ pub(super) fn records() -> Vec<Case> {
         })
     };
     let max_age = |max_age_ms| step(DirectoryStep::SetMaxAge { max_age_ms });
-    let start = cluster().with(record(1)).with(report(BackupCommand::Create, 1, None));
+    let accept = step(DirectoryStep::AddDestination {
+        destination: 1,
+        id: "a".into(),
+    });
+    let start = cluster().with(record(1)).with(accept);
     let failures = |r: &Replica| r.directory().backup_failures().count();
     vec![
         case("read the catalog", &start, step(DirectoryStep::Catalog)).inert("it only reads"),
@@ -36,7 +40,9 @@ pub(super) fn records() -> Vec<Case> {
             .repeats("each copy renews the failure's time", |first, second| {
                 failures(first) == failures(second)
             })
-            .superseded_by("a new destination", |r| r.run(report(BackupCommand::Create, 2, None)))
+            .superseded_by("its destination's removal", |r| {
+                r.run(step(DirectoryStep::ForgetDestination { destination: 1 }))
+            })
             .last_wins(
                 "the next run corrects it",
                 |r| r.run(report(BackupCommand::Verify, 1, None)),

@@ -9,6 +9,7 @@ use crate::command::Command;
 use crate::directory::DirectoryCommand;
 use crate::directory::ledger::LedgerCommand;
 use isx_protocol::access_list::{AccessChange, UserScope};
+use isx_protocol::edit::{Edit, Values};
 use isx_protocol::error::Code;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::Role;
@@ -236,5 +237,23 @@ pub(super) fn tokens() -> Vec<Case> {
         creation("HTTP token", order(Order::CreateHttpToken { hash, role, ttl_s })),
         creation("user's token", for_user).superseded_by("the user's removal", |r| r.run(remove_user())),
         case("revoke a token", &start.with(create(1)), revoke.clone()).after("a new token", |r| r.run(create(2))),
+    ]
+}
+
+pub(super) fn edits() -> Vec<Case> {
+    let start = cluster();
+    let set = |seen: u64, wanted: u64| {
+        let [seen, wanted] = [seen, wanted].map(|retry_ms| RouterSettings {
+            retry_ms,
+            ..RouterSettings::default()
+        });
+        order(Order::Set(vec![Edit::Router(Values { seen, wanted })]))
+    };
+    let usual = RouterSettings::default().retry_ms;
+    vec![
+        case("edit", &start, set(usual, 71))
+            .after("a newer value", |r| r.run(set(71, 72)))
+            .behind("another value", |r| r.run(set(usual, 72))),
+        case("expel", &start, order(Order::Expel { node: NodeId(1) })).after("a new rule", |r| r.run(order(rule(1)))),
     ]
 }

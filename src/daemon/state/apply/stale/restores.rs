@@ -12,6 +12,7 @@ use crate::backup::load::CutRows;
 use crate::command::Command;
 use crate::directory::DirectoryCommand;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase};
+use isx_protocol::erasure::Erasure;
 use isx_protocol::generation::recovery_epoch;
 use isx_protocol::id::{Epoch, NodeId};
 use isx_protocol::key::KeyRange;
@@ -218,5 +219,51 @@ pub(super) fn recovery() -> Vec<Case> {
             .behind("a new service", recreate),
         case("finish a recovery", &start.with(replace(1)), finish)
             .superseded_by("a new recovery", |r| r.run(replace(2))),
+    ]
+}
+
+/// The records that tie a cluster to its backups and its successor.
+pub(super) fn identity() -> Vec<Case> {
+    let start = cluster();
+    let loading = start.with(begin_restore(&start, "a"));
+    let erase = |kept_from| {
+        step(DirectoryStep::AddErasures(vec![Erasure {
+            service: "shop".into(),
+            digest: 1,
+            kept_from,
+            wall_ms: kept_from,
+        }]))
+    };
+    let accept = |id: &str| {
+        step(DirectoryStep::AddDestination {
+            destination: 1,
+            id: id.into(),
+        })
+    };
+    let forget = step(DirectoryStep::ForgetDestination { destination: 1 });
+    let ancestors = step(DirectoryStep::SetAncestors {
+        restore: restore_number(&loading),
+        clusters: vec!["source".into()],
+    });
+    let retire = |successor: &str| {
+        step(DirectoryStep::Retire {
+            successor: successor.into(),
+        })
+    };
+    let reinstate = || step(DirectoryStep::Reinstate { successor: "a".into() });
+    vec![
+        case(
+            "read erasures",
+            &start.with(erase(1)),
+            step(DirectoryStep::Erasures { skip: 0 }),
+        )
+        .inert("it only reads"),
+        case("add erasures", &start, erase(1)).superseded_by("a later erasure", |r| r.run(erase(2))),
+        case("accept destination", &start, accept("a")).after("another id", |r| r.run(accept("b"))),
+        case("forget destination", &start.with(accept("a")), forget).after("an erasure", |r| r.run(erase(1))),
+        case("ancestors", &loading, ancestors).superseded_by("another restore", |r| r.run(begin_restore(r, "b"))),
+        case("retire cluster", &start, retire("a")).behind("another successor", |r| r.run(retire("b"))),
+        case("reinstate cluster", &start.with(retire("a")), reinstate())
+            .after("another successor", |r| r.run(retire("b"))),
     ]
 }

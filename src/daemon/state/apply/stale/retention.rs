@@ -6,11 +6,14 @@ use super::messages::letters;
 use super::replica::Replica;
 use super::shape::bump;
 use super::shop::{FORGOTTEN_MS, at, command, empty, keep_history, numbered_ids, plain, request, shop};
+use super::shop::{SCHEMA, schema};
 use super::writes::send;
 use crate::command::Command;
 use crate::history::{HistoryCommand, HistoryTrim, row};
 use crate::journal::JournalCommand;
 use isx_protocol::activity::Body;
+use isx_protocol::erasure::{self, Step};
+use isx_protocol::history::EntryId;
 use isx_protocol::id::RequestId;
 use isx_protocol::journal::{Cursor, Stamp};
 use isx_protocol::request::Change;
@@ -24,6 +27,11 @@ pub(super) fn reclaim(replica: &Replica) -> Command {
     }
 }
 
+/// An unacknowledged update of an index would hold its entity.
+fn unindexed() -> Replica {
+    empty().with(schema(2, &SCHEMA.replace(", index = true", "")))
+}
+
 pub(super) fn reclaiming() -> Vec<Case> {
     let delete = |r: &mut Replica| {
         r.put("{}");
@@ -32,8 +40,8 @@ pub(super) fn reclaiming() -> Vec<Case> {
     };
     let overflow = |r: &mut Replica| (0..8).for_each(|_| r.put("{}"));
     let (deleted, expired) = (
-        empty().then(delete),
-        empty().then(overflow).then(|r| r.wait(FORGOTTEN_MS)),
+        unindexed().then(delete),
+        unindexed().then(overflow).then(|r| r.wait(FORGOTTEN_MS)),
     );
     vec![
         case("reclaim an entity", &deleted, reclaim(&deleted))
@@ -99,7 +107,43 @@ pub(super) fn history() -> Vec<Case> {
             user: "admin".into(),
         })
     };
+    // It began when the entity had its first versions.
+    let erasure = |step, row| {
+        let mut kept_entry = EntryId::of_version(start.head().version);
+        kept_entry.place = start.state.history + 1;
+        let cursor = erasure::Cursor {
+            step,
+            row,
+            kept_entry,
+            kept_from: kept_entry.version,
+            issued_ms: start.wall_ms,
+        };
+        Command::History(HistoryCommand::Erasure {
+            entity: at("x"),
+            cursor: cursor.into(),
+            id: RequestId(7),
+            user: "admin".into(),
+        })
+    };
+    let newer_rows = |r: &Replica| {
+        let is_newer = |key: &Bytes| {
+            row::split(key)
+                .and_then(|(_, id)| id)
+                .is_some_and(|id| id.place == 0 && id.version > start.head().version)
+        };
+        Vec::from_iter(history_rows(r).into_iter().filter(is_newer))
+    };
     vec![
+        case("erasure", &start, erasure(Step::Purge, row::start(&at("x"))))
+            .repeats("each copy replaces the event of the erasure", |first, second| {
+                history_rows(first) == history_rows(second) && first.head() == second.head()
+            })
+            .late("it keeps newer versions", |start, command| {
+                let newer = start.then(Replica::recreate);
+                assert!(!newer_rows(&newer).is_empty());
+                assert_eq!(newer_rows(&newer.with(command.clone())), newer_rows(&newer));
+            })
+            .replayed_over("newer versions", Replica::recreate),
         case("history setting", &start, keep_history(2, 1_000))
             .superseded_by("a newer setting", |r| r.run(keep_history(3, 2_000))),
         case("history trim", &start, trim)

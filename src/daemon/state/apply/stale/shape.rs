@@ -189,8 +189,18 @@ pub(super) fn settings() -> Vec<Case> {
         Some(Frozen::ByOperator { until_ms, .. }) => Some(until_ms),
         _ => None,
     };
+    let retire = |r: &Replica, is_retired| Command::SetRetired {
+        epoch: r.state.shard.epoch,
+        is_retired,
+    };
+    let retired = start.with(retire(&start, true));
     vec![
+        case("retire", &start, retire(&start, true))
+            .after("its abort", |r| r.run(retire(r, false)))
+            .behind("a seal", |r| r.run(seal(r, 1))),
+        case("reinstate", &retired, retire(&retired, false)).after("another promotion", |r| r.run(retire(r, true))),
         case("freeze", &start, freeze(1_000))
+            .behind("a promotion", |r| r.run(retire(r, true)))
             .repeats("each copy starts the time again", |first, second| {
                 frozen_until(first) <= frozen_until(second)
             })
@@ -210,6 +220,16 @@ pub(super) fn settings() -> Vec<Case> {
         case("schema", &start, schema(2, SCHEMA))
             .superseded_by("a newer schema", |r| r.run(schema(3, SCHEMA)))
             .behind("a seal", |r| r.run(seal(r, 1))),
+        case(
+            "hold broadcasts",
+            &start,
+            Command::SetRelinking {
+                revision: 2,
+                is_relinking: true,
+            },
+        )
+        .behind("a newer schema", |r| r.run(schema(3, SCHEMA)))
+        .behind("a seal", |r| r.run(seal(r, 1))),
         case("shard's level", &new, Command::Level(level::NEWEST - 1))
             .superseded_by("a higher level", |r| r.run(Command::Level(level::NEWEST)))
             .behind("a seal", |r| r.run(seal(r, 1))),

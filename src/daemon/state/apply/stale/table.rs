@@ -71,7 +71,7 @@ table! {
         Write => writes::forms,
         Split | Seal | Merge | Unseal | Close => shape::ranges,
         ChangeReplicas | LeaveJoint | Quarantine => shape::members,
-        Freeze | BumpEpoch | Schema | Level | Verify | Legacy => shape::settings,
+        Freeze | SetRetired | BumpEpoch | Schema | SetRelinking | Level | Verify | Legacy => shape::settings,
         Deliver => messages::parcels,
         Acknowledge => messages::acknowledgements,
         Due => timers::shard_clock,
@@ -107,7 +107,7 @@ table! {
         Superseded => messages::index_acknowledgements,
     }
     ReplicaChange { AddLearner | Promote | Demote | Remove => shape::members, }
-    HistoryCommand { Set | Trim | Erase => retention::history, }
+    HistoryCommand { Set | Trim | Erase | Erasure => retention::history, }
     JournalCommand { Start | Trim => retention::journal, }
     DirectoryCommand {
         Found | AllocateIds | LearnShards | LearnLeaders | Level | Audit => cluster::map,
@@ -129,6 +129,7 @@ table! {
     TaskStep { Swap | Merge => operations::tasks, }
     Order {
         SetRule | RemoveRule | Mark | SetRouter | Mute | SetRetention | SetQuota | SkipEntry | Finalize => orders::settings,
+        Set | Expel => orders::edits,
         CreateUser | RemoveUser | Access => orders::users,
         CreateToken | CreateHttpToken | CreateUserToken | CreateReplacementToken | RevokeToken => orders::tokens,
         Admit => nodes::membership,
@@ -142,6 +143,7 @@ table! {
         Follow => backups::collector,
         Standby => backups::standby,
         Begin | AddService | SetSchemas | SetTokens | Advance => restores::directory,
+        Erasures | AddErasures | SetAncestors | AddDestination | ForgetDestination | Retire | Reinstate => restores::identity,
         Recovery => restores::recovery,
     }
     FollowStep { Show | Claim | Begin | Report | Stop => backups::collector, }

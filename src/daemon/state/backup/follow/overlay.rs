@@ -10,6 +10,7 @@ use crate::backup::json;
 use crate::backup::load::is_recorded;
 use crate::backup::manifest::{Catalog, Manifest, Shard};
 use crate::backup::record::Record;
+use crate::backup::record::is_deleted_entry;
 use crate::journal::row;
 use isx_protocol::codec;
 use isx_protocol::generation::recovery_epoch;
@@ -101,7 +102,11 @@ fn next_part(rows: &mut Peekable<ChangedRows<'_>>) -> Result<CutPart, String> {
         match row {
             (key, Some(value)) => {
                 let record = Record::from_row(key, value).map_err(|error| error.to_string())?;
-                record.inspect(|record| json::append_line(record, &mut records));
+                match record {
+                    Some(record) if is_deleted_entry(key, &record) => removed.push(key),
+                    Some(record) => json::append_line(&record, &mut records),
+                    None => {}
+                }
             }
             (key, None) => removed.extend(is_recorded(key).then_some(key)),
         }
@@ -298,6 +303,7 @@ impl Merger<'_> {
     fn append_next(&mut self, merged: &mut Vec<u8>) -> Result<(), String> {
         if let Some((key, Some(value))) = self.changed.next()
             && let Some(record) = Record::from_row(key, value).map_err(|error| error.to_string())?
+            && !is_deleted_entry(key, &record)
         {
             self.entities += u64::from(record.live().is_some());
             json::append_line(&record, merged);

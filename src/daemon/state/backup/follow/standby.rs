@@ -68,6 +68,7 @@ pub fn to_load(base: &Manifest) -> Manifest {
     let mut manifest = base.clone();
     manifest.is_for_standby = true;
     (manifest.catalog.unbuilt, manifest.catalog.recheck) = (Vec::new(), false);
+    manifest.catalog.indexes_missing_fields = true;
     for shard in &mut manifest.shards {
         shard.epoch = generation::later_epoch(shard.epoch, SPARE_GENERATIONS);
     }
@@ -207,12 +208,13 @@ impl Standby {
         for record in &mut schemas {
             record.schema.revision += self.restore.revision_offset;
         }
+        let (unbuilt, recheck) = source.rebuilds();
         let step = StandbyStep::Catalog {
             round,
             services: services(&source),
             schemas,
-            unbuilt: source.unbuilt.clone(),
-            recheck: source.recheck,
+            unbuilt,
+            recheck,
             ca: source.ca.clone(),
         };
         self.step(cluster, step).await?;

@@ -241,3 +241,10 @@ pub fn headers(mut start: Bytes, end: &[u8], rows_max: usize, state: &dyn State)
         }
     }
 }
+
+/// Whether a message of this sender is in the entity's inbox, parked or not.
+pub(crate) fn has_message_from(entity: &Position, sender: &Position, state: &dyn State) -> Result<bool, StateError> {
+    let is_senders = |queued: &Queued| matches!(&queued.message.origin, Origin::Message { from, .. } if from == sender);
+    Ok(state.get(&super::backlog_row(entity, sender))?.is_some()
+        || !set_aside(&Inbox::load(entity, state)?, None, 1, &is_senders, state)?.is_empty())
+}

@@ -7,6 +7,8 @@
 //! ```
 //! Each child gets the same messages in the same order as without pages. Before the parent sends a child anything else, or loses it,
 //! the child *catches up* on the broadcasts that have yet to reach it. A new child skips them.
+//!
+//! While a rebuild links the existing children of a new relation, every action and cascade is a broadcast, and no page is sent.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -147,7 +149,8 @@ pub(crate) fn advance(
     let (parent, page) = (subject.position.clone(), knobs::broadcast_page());
     let mut queue = queue(&parent, state)?;
     let tally = outbox::bounded_tally(&parent, subject.level, state)?;
-    let has_space = tally.outstanding < PAGES_IN_FLIGHT * page as u64
+    let has_space = !context.is_relinking
+        && tally.outstanding < PAGES_IN_FLIGHT * page as u64
         && tally.outstanding + tally.parked < OUTBOX_ENTITY_MAX
         && tally.bytes < OUTBOX_ENTITY_BYTES_MAX / 2;
     match queue.first_mut() {

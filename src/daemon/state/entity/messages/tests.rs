@@ -44,6 +44,7 @@ fn at(wall_ms: u64) -> Context {
         wall_ms,
         shard_time_ms: wall_ms,
         change_at: 1,
+        is_relinking: false,
     }
 }
 

@@ -78,6 +78,7 @@ impl World {
             wall_ms: 1_000_000 + self.clock_ms,
             shard_time_ms: self.clock_ms,
             change_at: self.requests,
+            is_relinking: false,
         }
     }
 

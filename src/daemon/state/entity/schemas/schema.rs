@@ -183,6 +183,9 @@ impl BySchema<'_> {
     ) -> Result<(), Stop> {
         let change = Transition { kind, before, after };
         let earlier = draft.sends.len();
+        if draft.context.is_relinking {
+            return self.record(draft, &change, true).map(drop);
+        }
         let has_children = self.record(draft, &change, false)?;
         if has_children
             && draft.level.pages_broadcasts()
@@ -204,7 +207,7 @@ impl BySchema<'_> {
             has_children |= !keys.is_empty();
             // No entity has the empty key, so it can stand for all children.
             Ok::<_, Stop>(if in_pages {
-                vec![String::new(); keys.len()]
+                vec![String::new(); keys.len().max(usize::from(draft.context.is_relinking))]
             } else {
                 keys
             })
@@ -222,6 +225,13 @@ impl BySchema<'_> {
             Err(Hindrance::HasChildren(has)) => {
                 let keys = child_keys(draft, &has.relation, SENDS_MAX)?;
                 let count = match keys.len() {
+                    0 => {
+                        let text = format!(
+                            "{} may have children in `{}`: the cluster is still linking them, so retry later",
+                            draft.position, has.relation
+                        );
+                        return draft.refuse(Code::HasChildren, text);
+                    }
                     count if count > SENDS_MAX && draft.level.pages_broadcasts() => {
                         format!("over {SENDS_MAX}")
                     }
@@ -285,6 +295,7 @@ impl BySchema<'_> {
         feed(draft, &known.feeds, &row.feeds)?;
         set_child_row(draft, relation, child, Some(&row));
         if is_relink {
+            draft.links_old_child = draft.context.is_relinking;
             return Ok(());
         }
         if draft.before.is_none() && draft.version > 0 {

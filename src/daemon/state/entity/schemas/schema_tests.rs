@@ -270,6 +270,7 @@ pub(crate) const CONTEXT: Context = Context {
     wall_ms: 1,
     shard_time_ms: 1,
     change_at: 1,
+    is_relinking: false,
 };
 
 #[test]

@@ -27,6 +27,7 @@ pub(crate) struct Decided {
     lasts: Lasts,
     sends: Vec<Outgoing>,
     broadcasts: Vec<(String, Outgoing)>,
+    links_old_child: bool,
     parked: Vec<ParkNews>,
     schema: Option<SchemaMark>,
     opened: Vec<(Position, i32)>,
@@ -45,6 +46,7 @@ impl Draft<'_> {
             lasts: self.lasts,
             sends: self.sends,
             broadcasts: self.broadcasts,
+            links_old_child: self.links_old_child,
             parked: self.parked,
             schema: self.schema,
             opened: self.opened,
@@ -121,7 +123,12 @@ impl Subject {
         for (what, due_ms) in decided.timers {
             timer::set(&self.position, what, due_ms, state, delta);
         }
-        let owed = broadcast::catch_up(&self.position, &decided.rows, &decided.sends, state)?;
+        let links = if decided.links_old_child {
+            &[]
+        } else {
+            &decided.rows[..]
+        };
+        let owed = broadcast::catch_up(&self.position, links, &decided.sends, state)?;
         let tally = tally_row(&self.position);
         let has_tally = decided.rows.iter().any(|(row, _)| *row == tally);
         delta.pairs.extend(decided.pairs);

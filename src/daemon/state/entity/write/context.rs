@@ -20,6 +20,8 @@ pub struct Context {
     pub shard_time_ms: u64,
     /// The place in the shard's history that a change gets.
     pub change_at: u64,
+    /// Whether a rebuild has yet to link some children.
+    pub is_relinking: bool,
 }
 
 /// What a write or message did besides its effect on the entity.

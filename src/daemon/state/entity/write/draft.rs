@@ -55,6 +55,8 @@ pub struct Draft<'a> {
     pub(crate) is_run: bool,
     /// Messages for all children of a relation, to be sent in pages.
     pub(crate) broadcasts: Vec<(String, Outgoing)>,
+    /// The change links a child that is older than the waiting broadcasts, and so gets them.
+    pub(crate) links_old_child: bool,
     /// Tentative operations with other entities, more or fewer.
     pub(crate) opened: Vec<(Position, i32)>,
     pub timers: Vec<(Bytes, Option<u64>)>,
@@ -110,6 +112,7 @@ impl<'a> Draft<'a> {
             lasts: Lasts::AsBefore,
             sends: Vec::new(),
             broadcasts: Vec::new(),
+            links_old_child: false,
             floors: Floors::default(),
             is_handler: false,
             is_run: false,
@@ -130,6 +133,7 @@ impl<'a> Draft<'a> {
             wall_ms: 0,
             shard_time_ms: 0,
             change_at: 0,
+            is_relinking: false,
         };
         Self::new(position, nowhen, 0, None, 0, state)
     }

@@ -536,7 +536,7 @@ pub(crate) fn request_bucket(position: &Position, bucket: u64) -> Bytes {
     row_key(position, RowKind::Request, &bucket.to_be_bytes())
 }
 
-fn request_row(position: &Position, bucket: u64, id: RequestId) -> Bytes {
+pub(crate) fn request_row(position: &Position, bucket: u64, id: RequestId) -> Bytes {
     let mut rest = [0; 24];
     rest[..8].copy_from_slice(&bucket.to_be_bytes());
     rest[8..].copy_from_slice(&id.0.to_be_bytes());
@@ -643,6 +643,7 @@ mod tests {
             wall_ms: 1_000,
             shard_time_ms,
             change_at: 1,
+            is_relinking: false,
         }
     }
 
