@@ -109,9 +109,9 @@ const RECEIVING: &str = "is deleted, and still remembers messages of others";
 const QUEUED: &str = "does not exist, but has messages in its inbox";
 const SENDING: &str = "is deleted, and its messages are not all known to be applied";
 
-const PARKED: &str = "has parked messages; retry or drop them";
+const PARKED: &str = "has parked messages; `isxctl activity list --parked` shows them, and `activity retry` or `activity skip` ends them";
 const RUN: &str = "is a run of a workflow, whose journal has its data; delete the run first";
-const INBOX: &str = "has messages in its inbox; let a worker handle them, or skip them";
+const INBOX: &str = "has messages in its inbox; let a worker handle them, or run `isxctl handler skip`";
 const INDEXING: &str = "has updates that its indexes have not applied";
 const OUTBOX: &str = "has messages that are not delivered";
 

@@ -13,6 +13,7 @@ pub fn about(request: &Request) -> String {
 fn subject(request: &Request) -> String {
     match request {
         Request::Write { write, .. } => format!("{}/{}", write.service, write.key),
+        Request::EraseHistory { service, key, .. } => format!("{service}/{key}"),
         Request::StartOp { goal, because, .. } => match because.is_empty() {
             true => goal_text(goal),
             false => format!("{}: {because}", goal_text(goal)),

@@ -29,6 +29,7 @@ no_restore_undoes_an_erasure() {
     [ $(status_of /v1/person/eu-2/history -X DELETE) = 409 ]
     isxctl activity skip person/eu-2 org/eu-1 --because test --confirm person/eu-2
     isxctl entity person delete us-7 --yes; isxctl entity person history us-7 --erase --yes
+    await '[ "$(isxctl audit | grep -oP "EraseHistory +\K\S+ +(done|refused)" | sort | xargs)" = "person/eu-2 refused person/us-7 done" ]'
     lacks_marker isxctl entity org history eu-1 --timeline -o json
     fails 17 'no stream' isxctl entity person.by-email watch --all --from-start
     says 'left out: 1 entity' isxctl restore run --from b --only-missing --yes

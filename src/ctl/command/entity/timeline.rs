@@ -215,10 +215,12 @@ async fn erase(env: &Environment, service: &str, key: &str) -> Ended {
         true => (None, format!("would erase the history of {service}/{key}\n")),
         false => {
             let entries = client.erase_history(service, key).await?;
-            let text = format!(
-                "{service}/{key}: erased {} of its history\n",
-                counted(entries as usize, "event")
-            );
+            let events = counted(entries as usize, "event");
+            let mut text =
+                format!("{service}/{key}: erased {events} of its history, and the other copies of its earlier data\n");
+            if client.get(service, key).await?.is_some() {
+                text += "its current document remains; to erase that too, delete the entity and erase again\n";
+            }
             (Some(entries), text)
         }
     };

@@ -114,12 +114,12 @@ impl Destinations {
     /// Retires the cluster for this successor, or ends that. Both are refused if it is retired for another.
     pub(super) fn set_retired(
         &mut self,
-        successor: &String,
+        successor: &str,
         is_retired: bool,
         state: &mut dyn State,
     ) -> Result<(), WireError> {
         check_successor(self.successor.as_ref(), successor)?;
-        self.successor = is_retired.then(|| successor.clone());
+        self.successor = is_retired.then(|| successor.to_owned());
         put(state, TABLE, b"", self);
         Ok(())
     }

@@ -299,8 +299,14 @@ impl Writer {
         // `--duplicates replace` allows that for the entity of an earlier record.
         if !removed.is_empty() && !self.may_remove && !put.is_repeat {
             return Ok(Outcome::Rejected(format!(
-                "it would remove {} from the stored entity; pass --merge to keep what the record lacks, or --replace to remove it",
-                removed.join(", ")
+                "it would remove {} from the stored entity; pass {}--replace to remove what the record lacks",
+                removed.join(", "),
+                // A merge takes no children.
+                if put.of_children.as_ref().is_none_or(|losses| losses.removed.is_empty()) {
+                    "--merge to keep, or "
+                } else {
+                    ""
+                }
             )));
         }
         let written = self.client.write(put.write.clone()).await?;

@@ -10,7 +10,10 @@ use isx_protocol::about::about;
 use isx_protocol::audit::DELETES;
 use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, FindingChange, Repeated, Report};
 use isx_protocol::backup::DirectoryStep;
+use isx_protocol::erasure::{Cursor, Step};
+use isx_protocol::error::Class;
 use isx_protocol::error::Code;
+use isx_protocol::history::wire::HistoryResponse;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
 use isx_state::time::{Span, Time};
@@ -68,6 +71,12 @@ impl Trail {
             // A backup or a restore has thousands of these. Its steps at the directory are in the trail.
             Request::BackupShard { .. } | Request::BackupNode { .. } | Request::Salvage(_) => return,
             Request::BackupDirectory(step) if step.is_routine() => return,
+            // Its caller could stop before the last step, which is the one that is recorded.
+            Request::EraseHistory { resume, .. }
+                if Cursor::decode(resume).is_some_and(|cursor| cursor.step == Step::Purge && cursor.row.is_empty()) =>
+            {
+                self.note(principal, "BeginErase", about(request), None, turn)
+            }
             _ => {}
         }
         // Reads and writes of entities have their own history, and what only looks changes nothing: both take less than an admin.
@@ -136,8 +145,12 @@ impl Trail {
         let Some(mut entry) = self.open.remove(&(session, tag)) else {
             return;
         };
-        if let Response::Error(error) = response {
-            entry.error = Some(error.code);
+        match response {
+            // An erasure has steps at every shard, and repeats one while it waits.
+            Response::Retained(answer) if matches!(**answer, HistoryResponse::Erased { resume: Some(_), .. }) => return,
+            Response::Error(error) if entry.call == "EraseHistory" && error.class() == Class::Retry => return,
+            Response::Error(error) => entry.error = Some(error.code),
+            _ => {}
         }
         self.tell(entry, turn);
     }
