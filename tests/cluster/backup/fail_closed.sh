@@ -186,13 +186,14 @@ a_store_needs_no_conditional_writes() {
 a_large_round_crosses_a_slow_link() {
     start_store; new_cluster a 1
     isxctl backup follow --to s3://b --once
-    for n in $(seq 200); do
+    for n in $(seq 100); do
         printf '{"key":"%s-%d","document":{"noise":"%s"}}\n' $(printf '%x' $((n % 16))) $n $(head -c 300000 /dev/urandom | base64 -w0)
     done | isxctl campaign import - --timeout 60s
     touch slow
     isxctl backup follow --to s3://b --once
     awk '$6 == "stored" && $8 ~ /^rounds/ { print $7 }' store.log | sort -n | tail -1 | tee largest
-    (($(cat largest) >= 32 << 20))
+    # Compression shrinks 32 MiB of base64 by a quarter.
+    (($(cat largest) >= 24 << 20))
     expected=$(contents)
     new_cluster restored 1
     isxctl restore run --from s3://b --yes

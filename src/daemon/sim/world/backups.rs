@@ -263,7 +263,7 @@ impl World {
                 let Some(record) = Record::from_row(row, value).map_err(broken)? else {
                     continue;
                 };
-                records += 1;
+                records += u64::from(!record::is_deleted_entry(row, &record));
                 audit.add(shard.range.service(), &record);
                 if record
                     .live()

@@ -30,8 +30,8 @@ fn may_ask(role: Role, request: &Request) -> bool {
             ) || is_among("Join Certificates Gateway StatusOf Inspect ShowIndexes")
                 || is_among("Reservations MessageOutcome ListInboxes HandlerStats Routes SchemaRevision")
                 || matches!(request, Request::Inbox { query, .. } if !matches!(query, InboxQuery::Extend { .. }))
-                || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None, .. } | DirectoryStep::Report { .. }))
-                || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. } | ShardStep::Journal(_) | ShardStep::ApplyCut(_) | ShardStep::Barrier))
+                || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None, .. } | DirectoryStep::Report { .. } | DirectoryStep::Erasures { .. } | DirectoryStep::AddDestination { .. }))
+                || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. } | ShardStep::Journal(_) | ShardStep::ApplyCut(_) | ShardStep::Barrier | ShardStep::SetRetired(_)))
                 || is_among("BackupNode Retained SearchHistory")
                 || matches!(request, Request::SignCertificate { user: None, .. })
                 // A renewal reads the certificates of the CAs.
