@@ -8,7 +8,7 @@ use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level::FULL_BACKUP_FORMAT;
 use isx_state::backup::json;
 use isx_state::backup::manifest::Shard;
-use isx_state::backup::record::{Data, Record};
+use isx_state::backup::record::{Data, Record, is_deleted_entry};
 use isx_state::backup::salvage::{Salvage, SalvagedReplica};
 use isx_state::command::Payload;
 use isx_state::stored::Recovered;
@@ -176,7 +176,9 @@ impl Lane {
         }
         for row in self.store.snapshot(&salvaged.shard.range).map_err(unreadable)? {
             let Some(record) = row
-                .and_then(|(row, value)| Record::from_row(&row, &value))
+                .and_then(|(row, value)| {
+                    Ok(Record::from_row(&row, &value)?.filter(|record| !is_deleted_entry(&row, record)))
+                })
                 .map_err(unreadable)?
             else {
                 continue;
