@@ -60,7 +60,7 @@ impl CallHandle {
     pub async fn cancel(&self) -> Result<bool, CallError> {
         let cancel = InboxWrite::Cancel { request: self.request };
         let write = Write {
-            id: RequestId::random(),
+            id: RequestId::fresh(),
             ..Write::new(&self.service, &self.key, cancel.into())
         };
         match self.client.call_state(ask::call(write, None)).await? {

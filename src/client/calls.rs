@@ -161,7 +161,7 @@ impl Client {
             key: key.to_owned(),
             handler: handler.to_owned(),
             data: encode_data(data),
-            id: RequestId::random(),
+            id: RequestId::fresh(),
             wait: self.timeout(),
             deadline: None,
         }

@@ -39,6 +39,7 @@ mod dialler;
 mod error;
 mod history;
 mod index;
+mod jobs;
 mod links;
 mod list;
 mod options;
@@ -73,6 +74,7 @@ pub use history::TimelineQuery;
 pub use index::{FindPage, FindQuery, IndexLag};
 /// The types that requests and responses are made of.
 pub use isx_protocol as protocol;
+pub use isx_protocol::job::{Job, Selection};
 pub use isx_protocol::query::{IndexState, Query, QueryPage};
 use links::{Link, REDIAL_MIN, Shared, first_to_answer, look_out};
 pub(crate) use list::list;

@@ -81,3 +81,17 @@ pub(crate) fn opened(resume: &Option<String>) -> Result<Option<&str>, ClientErro
 
 /// Begins the continuation of an ordered service.
 const CONTINUATION: &str = "c-";
+
+impl super::Client {
+    /// A page with each entity's timers and confirmed amounts, for an export.
+    #[doc(hidden)]
+    pub async fn list_states(&self, query: &ListQuery) -> Result<ListPage, ClientError> {
+        list(query, |mut request| {
+            if let Request::List { content, .. } = &mut request {
+                *content = isx_protocol::request::ListContent::States;
+            }
+            self.request(request)
+        })
+        .await
+    }
+}

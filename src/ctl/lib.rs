@@ -15,6 +15,7 @@ mod environment;
 pub mod error;
 pub mod exit;
 mod files;
+mod job;
 mod journal;
 mod key_set;
 mod link;

@@ -20,10 +20,9 @@ use isx_core::replica::Replica;
 use isx_protocol::export::export_line;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::{self, KeyRange, Position, RowKind};
-use isx_protocol::request::Entity;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::entity::document::head::Head;
 use isx_state::entity::document::packing;
-use isx_state::entity::write::machine;
 use isx_state::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX};
 use isx_state::memory::Memory;
 use isx_state::rows::{State as _, StateError};
@@ -294,9 +293,24 @@ impl Inspection {
                     shard.id
                 ));
             }
-            lane.entities(shard, &mut |key, entity| {
+            let unreadable = |source| InspectError::Read {
+                what: format!("the rows of {}", shard.id),
+                source,
+            };
+            let rules = isx_state::rules::judge_to_read(copy, false).map_err(unreadable)?;
+            lane.entities(shard, &mut |entity, head| {
                 count += 1;
-                out.write_all(&export_line(key, entity.expires_ms, &entity.document))
+                let mut line = export_line(
+                    entity.parts().1.unwrap_or_default(),
+                    head.expires.map(|expires| expires.wall_ms),
+                    &head.document,
+                );
+                if let Some(extras) = isx_state::entity::write::reinstate::extras(entity, head, &rules, &lane.store)
+                    .map_err(unreadable)?
+                {
+                    isx_protocol::export::add_extras(&mut line, (head.version, head.updated_ms), &extras);
+                }
+                Ok(out.write_all(&line)?)
             })?;
         }
         left.extend(gap(&behind, &Position::end_of(service)));
@@ -377,7 +391,7 @@ impl Lane {
     fn entities(
         &self,
         shard: &ShardDescriptor,
-        visit: &mut dyn FnMut(&str, &Entity) -> io::Result<()>,
+        visit: &mut dyn FnMut(&Position, &Head) -> Result<(), InspectError>,
     ) -> Result<(), InspectError> {
         if shard.id == DIRECTORY_SHARD {
             return Ok(());
@@ -392,17 +406,17 @@ impl Lane {
             if kind != RowKind::Head as u8 {
                 return ControlFlow::Continue(());
             }
-            let entity = match packing::decode_head(row, value) {
-                Ok(head) => machine::entity(head),
+            let head = match packing::decode_head(row, value) {
+                Ok(head) => head,
                 Err(source) => {
                     failed = Some(InspectError::Read { what: what(), source });
                     return ControlFlow::Break(());
                 }
             };
-            if let (Some(entity), Some(key)) = (entity, position.parts().1)
-                && let Err(error) = visit(key, &entity)
+            if head.exists
+                && let Err(error) = visit(&position, &head)
             {
-                failed = Some(error.into());
+                failed = Some(error);
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())

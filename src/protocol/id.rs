@@ -119,6 +119,11 @@ pub const DIRECTORY_SHARD: ShardId = ShardId(0);
 /// Last byte of the ids that [`super::client_record`] gives.
 pub(super) const NUMBERED: u8 = 0xc1;
 
+/// The last three bytes of an id that starts with its time, and of the id of a job's writes.
+const TIMED: u128 = 0x69_73c2;
+const OF_JOB: u128 = 0x69_73c3;
+const TAG: u128 = 0xff_ffff;
+
 /// Names one write for ever: repeated with the same id it has one effect and gets the first answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct RequestId(pub u128);
@@ -134,9 +139,49 @@ impl RequestId {
         Self::unnumbered(u128::from_be_bytes(bytes))
     }
 
+    /// A new id for a write whose caller has chosen none. It has the present time, so a shard can refuse it once it may have
+    /// forgotten it.
+    pub fn fresh() -> Self {
+        Self::timed(now_ms(), Self::random().0 as u64)
+    }
+
+    /// An id like [`Self::fresh`] from given parts.
+    #[doc(hidden)]
+    pub fn timed(wall_ms: u64, random: u64) -> Self {
+        Self(u128::from(wall_ms / 1_000) << 88 | u128::from(random) << 24 | TIMED)
+    }
+
+    /// When a library made it, to the second. Unit: ms since 1970.
+    #[doc(hidden)]
+    pub fn made_ms(self) -> Option<u64> {
+        (self.0 & TAG == TIMED).then_some((self.0 >> 88) as u64 * 1_000)
+    }
+
+    /// Whether a library on this machine made it for an earlier request.
+    pub(crate) fn is_old(self) -> bool {
+        self.made_ms().is_some_and(|made_ms| made_ms + 60_000 < now_ms())
+    }
+
+    /// The id of all writes of a job. The time tells it from the jobs of a cluster that this one was restored from.
+    #[doc(hidden)]
+    pub fn of_job(job: OpId, started_ms: u64) -> Self {
+        Self(u128::from(started_ms) << 80 | u128::from(job.0) << 24 | OF_JOB)
+    }
+
+    /// The job that made a write with this id.
+    pub fn job(self) -> Option<OpId> {
+        (self.0 & TAG == OF_JOB).then_some(OpId((self.0 >> 24) as u64 & ((1 << 56) - 1)))
+    }
+
+    /// Whether it stands for a key that a caller chose. An entity keeps those for longer than the ids of libraries.
+    #[doc(hidden)]
+    pub fn is_own_key(self) -> bool {
+        self.made_ms().is_none() && !crate::client_record::looks_numbered(self)
+    }
+
     /// An id that says nothing of other requests, whatever the number: see [`super::client_record`].
     pub fn unnumbered(id: u128) -> Self {
-        Self(id ^ u128::from(id as u8 == NUMBERED))
+        Self(id ^ u128::from(id as u8 == NUMBERED) ^ u128::from(matches!(id & TAG, TIMED | OF_JOB)) << 8)
     }
 
     /// The entity key of a POST with this id: 16 characters of base 32, uniform over the key space, the same on
@@ -157,6 +202,15 @@ impl RequestId {
         bytes[8..].copy_from_slice(&second.to_be_bytes()[..2]);
         base32().encode(&bytes)
     }
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "only clients make and date ids"
+)]
+fn now_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 impl fmt::Display for RequestId {

@@ -9,6 +9,7 @@ mod encoding;
 mod entity;
 pub mod error;
 pub mod id;
+pub mod job;
 mod monitoring;
 pub mod previous;
 pub mod query;
@@ -38,7 +39,8 @@ pub use self::encoding::{codec, decode, form, sample, text, walk};
 pub use self::entity::grammar;
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
 pub use self::entity::{
-    commit, continuation, erasure, generation, history, outcome, path, predicate, reclaim, reservation, timer,
+    commit, continuation, erasure, generation, history, outcome, path, predicate, reclaim, reinstate, reservation,
+    timer,
 };
 use self::entity::{scan, write};
 #[doc(hidden)]

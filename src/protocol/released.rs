@@ -156,6 +156,18 @@ rules! {
         holds_broadcasts,
         /// A shard without changes has a place of its own, which tells its readers from those that have read nothing.
         has_empty_place,
+        /// An operator's hold of a pair outlasts the session that was closing.
+        keeps_holds,
+        /// An entity records its outside effects, its fired timers, and where its predecessor ended.
+        keeps_lineage,
+        /// A cancelled message is refused to its sender.
+        refuses_cancelled_messages,
+        /// An entity keeps a caller's own request ids for a day, and has a timer that removes expired ones.
+        keeps_own_ids,
+        /// A restored or recreated service repeats no number of a reservation, and no id of a dropped service's run.
+        has_number_generations,
+        /// A shard applies the steps of jobs, and puts entities back.
+        runs_jobs,
     }
 }
 

@@ -115,11 +115,25 @@ fn released_stores_open_with_every_row() {
     }
 }
 
+/// The time of a version has milliseconds since 0.4.0.
+fn in_whole_seconds(fact: &str) -> String {
+    match fact.rsplit_once('.') {
+        Some((seconds, _))
+            if ["/updated = \"", "/committed = \""]
+                .iter()
+                .any(|member| fact.contains(member)) =>
+        {
+            format!("{seconds}Z\"")
+        }
+        _ => fact.to_owned(),
+    }
+}
+
 #[test]
 fn a_node_serves_released_data_as_the_release_did() {
     for release in Release::all() {
         let [commands, http, worker] = answers(&release, current_programs());
-        release.check("answers.txt", &commands);
+        release.check_by("answers.txt", &commands, in_whole_seconds);
         if release.is_since_0_3() {
             release.check("http.txt", &http);
         }

@@ -372,6 +372,9 @@ const NEVER: &[(&str, &str)] = &[
         "cluster/access/redact.rs",
         "changes only the text of the entity's own refusal",
     ),
+    ("conductor/jobs.rs", "reads a refusal, and makes none"),
+    ("state/job/mod.rs", "lists the entity's own refusal"),
+    ("state/job/undo.rs", "lists the entity's own refusal"),
     ("daemon/http/inbox.rs", "reports an outcome from the entity's log"),
     ("daemon/http/problem.rs", "gives each code its status"),
     ("daemon/shell/gateway/caller.rs", "judges the length of a body alone"),
@@ -440,7 +443,11 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
     let requests = Sampler::new(1).variants::<Request>();
     assert_eq!(requests.len(), Request::CALLS.len());
     let mut steps = 0;
-    for sample in requests {
+    for mut sample in requests {
+        // A program only tries a job's batch.
+        if let Request::JobBatch(batch) = &mut sample.value {
+            batch.is_dry_run = true;
+        }
         let needle = format!("Request::{}", sample.variant);
         let asks = |line: &str| has(line, &needle) && !line.contains("matches!");
         let is_asked = texts.iter().any(|text| text.lines().any(asks));

@@ -122,6 +122,8 @@ kinds! {
     History: 6, 8;
     /// Beside the handlers, runs of a workflow are started, signalled, cancelled and deleted, and their workers overlap.
     Workflows: 6, 6;
+    /// Jobs increment counters and are undone, while shards split and merge and the directory changes its leader.
+    Jobs: 6, 15;
 }
 
 impl Kind {
@@ -290,6 +292,7 @@ impl Kind {
             Kind::Pairs => crate::pairs::run(usual),
             Kind::Reclaiming => reclaiming(usual),
             Kind::History => with_history(usual),
+            Kind::Jobs => with_jobs(usual),
             Kind::Handlers => handling(usual),
             Kind::Workflows => with_a_workflow(handling(usual)),
             Kind::Paging => Options {
@@ -445,6 +448,21 @@ fn with_history(usual: Options) -> Options {
         follows: true,
         plan: Some(plan),
         ..run
+    }
+}
+
+fn with_jobs(usual: Options) -> Options {
+    let mut plan = Plan::drawn(usual.seed);
+    plan.kinds
+        .extend([Fault::Laggard, Fault::Crash, Fault::Split, Fault::Merge]);
+    plan.gap_max = plan.gap_max.min(Span::secs(2));
+    plan.length_max = plan.length_max.min(Span::secs(2));
+    plan.client_pause = Span::millis(400);
+    Options {
+        jobs: true,
+        hurries: true,
+        plan: Some(plan),
+        ..usual
     }
 }
 

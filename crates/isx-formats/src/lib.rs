@@ -108,6 +108,8 @@ pub struct Entity {
     pub expires_ms: Option<u64>,
     /// What was taken from each pool.
     pub confirmed: BTreeMap<String, i64>,
+    /// Its version and timers, if an export wrote it.
+    pub saved: Option<Box<isx_protocol::reinstate::Saved>>,
 }
 
 /// A JSON value or a row.

@@ -217,7 +217,7 @@ impl<'c, R: Record> Update<'c, R> {
             key,
             document: Ok(None),
             condition: Condition::Always,
-            id: RequestId::random(),
+            id: RequestId::fresh(),
             is_named: false,
             first_sent: None,
             record: PhantomData,

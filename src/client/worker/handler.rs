@@ -54,7 +54,7 @@ impl<M> Message<M> {
     pub fn fake(data: M) -> Self {
         Self {
             data,
-            id: RequestId::random(),
+            id: RequestId::fresh(),
             attempt: 1,
             queued_at: SystemTime::now(),
             from: None,

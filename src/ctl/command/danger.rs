@@ -36,7 +36,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("dev add", Mild, false), ("dev chaos", Mild, true), ("dev data", Read, true), ("dev down", Moderate, false), ("dev kill", Mild, false),
     ("dev start", Mild, false), ("dev status", Read, true), ("dev time", Mild, true), ("dev up", Moderate, false),
     ("doctor", Read, true),
-    ("entity call", Mild, true), ("entity commit", Moderate, true), ("entity inbox", Read, true),
+    ("entity call", Mild, true), ("entity commit", Moderate, true), ("entity count", Read, true), ("entity inbox", Read, true),
     ("entity cancel", Mild, true), ("entity reply", Read, true), ("entity timers", Read, true),
     ("entity delete", Moderate, true), ("entity export", Read, true), ("entity get", Read, true),
     ("entity history", Read, true), ("entity import", Mild, true), ("entity list", Read, true),

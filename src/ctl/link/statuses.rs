@@ -7,7 +7,6 @@ use tokio::time::timeout;
 
 use super::handlers::has_code;
 use crate::environment::Environment;
-use crate::render::text::now_ms;
 use crate::screen::waiting;
 use isx_client::{Client, ClientError};
 use isx_health::Relay;
@@ -75,17 +74,6 @@ pub(super) async fn relay(
         relayed.insert(node, Relay { via, why });
     }
     relayed
-}
-
-/// How far the cluster's clock is ahead of this machine's, by the first node to answer. Zero if it is behind.
-pub(crate) async fn clock_ahead_ms(client: &Client) -> Option<u64> {
-    let ask = async |node: NodeId| status_of(client, node, node, client.timeout()).await.ok_or(());
-    let attempts = Vec::from_iter(client.cached_map().nodes.iter().map(|node| Box::pin(ask(node.id))));
-    if attempts.is_empty() {
-        return None;
-    }
-    let (status, _) = select_ok(attempts).await.ok()?;
-    Some(status.wall_ms.saturating_sub(now_ms()))
 }
 
 async fn status_of(client: &Client, via: NodeId, node: NodeId, limit: Duration) -> Option<NodeStatus> {

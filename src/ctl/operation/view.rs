@@ -6,6 +6,8 @@ use crate::error::blocker_json;
 use crate::operation::spread;
 use crate::render::table::{Cell, Format, Listing};
 use crate::render::text::{now_ms, size, span, span_between, timestamp};
+use isx_protocol::id::OpId;
+use isx_protocol::job::Job;
 use isx_protocol::op::{OpBlocker, OpState, OpView};
 
 pub(crate) fn pace_of(shown: &OpView) -> String {
@@ -245,4 +247,61 @@ pub(crate) fn show(env: &Environment, shown: &OpView) -> Ended {
         );
     }
     env.print(&text)
+}
+
+/// Operations and jobs in one table, by their numbers.
+pub(crate) fn list_with_jobs(env: &Environment, ops: Vec<OpView>, jobs: Vec<Job>) -> Ended {
+    let of_op = |shown: &OpView| {
+        let op = &shown.op;
+        let cells = [
+            op.goal.kind().to_owned(),
+            op.goal.object(),
+            op.state.to_string(),
+            done_of(shown),
+            op.by.clone(),
+        ];
+        (op.id, cells, view_json(shown))
+    };
+    let of_job = |job: &Job| {
+        let done = format!("{}/{}", job.tally.scanned, job.expected.max(job.tally.scanned));
+        (
+            job.id,
+            [
+                job.kind.clone(),
+                job.object.clone(),
+                job.state.to_string(),
+                done,
+                job.by.clone(),
+            ],
+            job_json(job),
+        )
+    };
+    let mut rows = Vec::from_iter(ops.iter().map(of_op).chain(jobs.iter().map(of_job)));
+    rows.sort_by_key(|(id, ..)| *id);
+    let mut listing =
+        Listing::new("isx.op.list/1").column("OP", "op", |row: &(OpId, [String; 5], Value)| row.0.to_string());
+    for (at, (heading, member)) in [
+        ("KIND", "kind"),
+        ("OBJECT", "object"),
+        ("STATE", "state"),
+        ("DONE", "done"),
+        ("BY WHOM", "by"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        listing = listing.column(heading, member, move |row| row.1[at].clone());
+    }
+    env.print_listing(&listing.whole(|row| row.2.clone()).with(&rows))
+}
+
+/// A job with the members of an operation, as a list has it.
+fn job_json(job: &Job) -> Value {
+    json!({
+        "schema": "isx.op/1", "op": job.id, "kind": job.kind, "object": job.object, "goal": null, "state": job.state, "pace": null,
+        "by": job.by, "because": "", "created": timestamp(job.started_ms), "ended": job.state.is_over().then(|| timestamp(job.ended_ms)),
+        "result": job.detail, "done": job.tally.scanned, "total": job.expected.max(job.tally.scanned), "doneBytes": 0, "totalBytes": 0,
+        "speed": null, "protectP99Us": null, "phases": [], "etaSeconds": null, "limitedBy": null, "steps": [], "blocked": [],
+        "blockedCount": 0, "tolerance": null, "configEpoch": null, "inverse": null, "undoes": null,
+    })
 }

@@ -98,6 +98,14 @@ pub fn timestamp(ms: u64) -> String {
     }
 }
 
+/// The time of an event. It has milliseconds, so that it selects the event when it is passed back.
+pub(crate) fn event_time(ms: u64) -> String {
+    match style().1 {
+        Times::Utc => rfc3339(ms).replace('Z', &format!(".{:03}Z", ms % 1_000)),
+        _ => timestamp(ms),
+    }
+}
+
 /// A point in time, RFC 3339 in UTC, to the second.
 pub(crate) fn rfc3339(ms: u64) -> String {
     let format = time::format_description::well_known::Rfc3339;

@@ -16,7 +16,8 @@ pub(crate) fn cause(event: &Event) -> String {
     let source = match &event.source {
         EventSource::Request { user, id } => {
             let verb = if event.is_handler { "called by" } else { "by" };
-            format!(" {verb} {}", user.clone().unwrap_or_else(|| id.to_string()))
+            let job = id.job().map(|job| format!(" in {job}")).unwrap_or_default();
+            format!(" {verb} {}{job}", user.clone().unwrap_or_else(|| id.to_string()))
         }
         EventSource::Message { from, session, number } => {
             format!(" from {} (message {session}.{number})", name_of(from))
@@ -162,7 +163,7 @@ fn entry(entry: &TimelineEntry, troubles: &Troubles, with_diff: bool, is_wide: b
     let line = |(label, text): (&str, String)| format!("{:7}{label:8} {}\n", "", visible::cell(text.trim_end()));
     let heading = format!(
         "{version:5}  {}  {}\n",
-        timestamp(entry.time_ms),
+        crate::render::text::event_time(entry.time_ms),
         visible::cell(&heading)
     );
     heading + &String::from_iter(details.into_iter().map(line))

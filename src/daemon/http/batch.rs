@@ -124,7 +124,7 @@ fn invalid(place: &str, why: impl std::fmt::Display) -> Problem {
     Problem::bad_request(format!("{place}: {why}"))
 }
 
-fn object<'a>(place: &str, text: &'a [u8], known: &[&str]) -> Result<Document<'a>, Problem> {
+pub(super) fn object<'a>(place: &str, text: &'a [u8], known: &[&str]) -> Result<Document<'a>, Problem> {
     let text = str::from_utf8(text).map_err(|why| invalid(place, why.to_string()))?;
     let object = isx_protocol::syntax::parse_object(text).map_err(|why| invalid(place, why))?;
     for (name, _) in object.fields() {

@@ -36,6 +36,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(super) const KEY_BYTES_MAX: usize = 255;
 
 static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+static FRESH_KEY: HeaderName = HeaderName::from_static("isx-fresh-key");
 static PREFER: HeaderName = HeaderName::from_static("prefer");
 static TIMEOUT: HeaderName = HeaderName::from_static("isx-timeout-ms");
 static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -49,6 +50,8 @@ pub(super) struct Call<'a, N> {
     pub(super) id: RequestId,
     /// The caller gave the id, so there may have been a request under it before.
     pub(super) is_given: bool,
+    /// A library has made the id for this request.
+    is_fresh: bool,
     began: Instant,
     limit: Duration,
     /// The caller has set the limit with `isx-timeout-ms`.
@@ -81,6 +84,7 @@ impl<N> Subcall<N> {
             headers: &self.head.1,
             id: self.id,
             is_given: self.is_given,
+            is_fresh: false,
             began: self.began,
             limit: self.limit,
             has_limit: true,
@@ -113,6 +117,7 @@ impl<'a, N: Node> Call<'a, N> {
                 None => random_id(),
             },
             is_given: key.is_some(),
+            is_fresh: head.headers.contains_key(&FRESH_KEY),
             began: Instant::now(),
             limit: limit.or(wait.map(|wait| wait.max(WAIT_MIN))).unwrap_or(LIMIT),
             has_limit: limit.is_some(),
@@ -123,8 +128,14 @@ impl<'a, N: Node> Call<'a, N> {
 
     /// The item at this index, which has the same id in every retry of the request.
     pub(super) fn subcall(&self, index: usize) -> Subcall<N> {
+        let id = hashed_id(&format!("isx batch item 1\0{}\0{index}", self.id));
         Subcall {
-            id: hashed_id(&format!("isx batch item 1\0{}\0{index}", self.id)),
+            // A retry may reach a node of the previous release, which must derive the same id.
+            id: self
+                .id
+                .made_ms()
+                .filter(|_| !self.is_given)
+                .map_or(id, |made_ms| RequestId::timed(made_ms, (id.0 >> 64) as u64)),
             node: self.node.clone(),
             head: Default::default(),
             is_given: self.is_given,
@@ -163,7 +174,16 @@ impl<'a, N: Node> Call<'a, N> {
         self.began.elapsed() >= self.limit
     }
 
-    async fn exchange(&mut self, request: Request) -> Result<Response, Problem> {
+    async fn exchange(&mut self, mut request: Request) -> Result<Response, Problem> {
+        // The time in a new id is that of the client's clock, which may be wrong.
+        if let Request::Write {
+            write, has_chosen_id, ..
+        } = &mut request
+            && self.is_fresh
+            && write.id.made_ms().is_some()
+        {
+            *has_chosen_id = false;
+        }
         let mut known = Knowledge::default();
         let mut retries = Retries::new(self.node, &request, self.began);
         let is_write = request.is_remembered();
@@ -380,7 +400,7 @@ fn limit_of(text: &str) -> Result<Duration, Problem> {
     limit.ok_or_else(|| Problem::bad_request(format!("isx-timeout-ms is 1 to {most}, and not `{text}`")))
 }
 
-/// Like [`RequestId::random`], with one system call for many ids.
+/// Like [`RequestId::fresh`], with one system call for many ids.
 fn random_id() -> RequestId {
     thread_local! {
         static UNUSED: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };
@@ -392,7 +412,10 @@ fn random_id() -> RequestId {
                 .fill(unused.as_flattened_mut())
                 .expect("the operating system gives randomness");
         }
-        RequestId::unnumbered(u128::from_be_bytes(unused.pop().expect("just filled")))
+        RequestId::timed(
+            wall_ms(),
+            u128::from_be_bytes(unused.pop().expect("just filled")) as u64,
+        )
     })
 }
 

@@ -43,6 +43,7 @@ mod events;
 mod find;
 mod history;
 mod inbox;
+mod jobs;
 mod list;
 mod openapi;
 mod options;
@@ -241,7 +242,9 @@ async fn other_routes(
         (["v1", "_batch"], &Method::POST) => batch::write(call, &body).await,
         (["v1", "_work"], &Method::POST) => work::work(call, &target, &body).await,
         (["v1", "_time"], &Method::POST) => time::skip(call, &body).await,
-        (["v1", "_get" | "_batch" | "_work" | "_time"], _) => Err(not_allowed("POST")),
+        (["v1", "_count"], &Method::POST) => jobs::count(call, &body).await,
+        (["v1", "_jobs", rest @ ..], _) => jobs::route(call, method, rest, &target, &body).await,
+        (["v1", "_get" | "_batch" | "_work" | "_time" | "_count"], _) => Err(not_allowed("POST")),
         (["v1", service], &Method::GET) if call.accepts(events::EVENTS) => events::follow(call, service, &target).await,
         (["v1", service], &Method::GET | &Method::HEAD) => list::list(call, service, &target).await,
         (["v1", service], &Method::POST) => entity::post(call, service, body).await,

@@ -3,6 +3,7 @@ mod bodies;
 mod commit;
 mod handlers;
 mod history;
+mod jobs;
 mod paths;
 mod workflows;
 

@@ -339,6 +339,7 @@ impl fmt::Display for BriefRequest<'_> {
                     Change::Send { .. } => "send from",
                     Change::Activity { .. } => "tend messages of",
                     Change::Reindex { .. } => "reindex",
+                    Change::Reinstate(_) => "reinstate",
                     Change::Inbox(change) => return write!(f, "{}/{} {change:?}", write.service, write.key),
                 };
                 write!(f, "{what} {}/{} {:?}", write.service, write.key, write.condition)

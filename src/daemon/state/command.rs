@@ -176,6 +176,8 @@ pub enum Command {
         /// Whether to hold them.
         is_relinking: bool,
     },
+    /// Does a job's work on some entities. It needs feature level 4.
+    Job(Box<isx_protocol::job::Batch>),
 }
 
 /// A write, with what the leader knew of its request.
@@ -241,6 +243,7 @@ impl Command {
             | Command::Journal(_)
             | Command::ApplyCut(_)
             | Command::History(_)
+            | Command::Job(_)
             | Command::Legacy
             | Command::Level(_)
             | Command::Load { .. }
@@ -331,6 +334,7 @@ impl Command {
             | Command::Journal(_)
             | Command::ApplyCut(_)
             | Command::History(_)
+            | Command::Job(_)
             | Command::Due(_) => false,
         }
     }
@@ -360,6 +364,7 @@ impl Command {
             | Command::Tick(_)
             | Command::Journal(_)
             | Command::History(_)
+            | Command::Job(_)
             | Command::ApplyCut(_) => codec::length(self),
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,

@@ -15,6 +15,7 @@ pub mod entity;
 pub mod erasure;
 pub mod founding;
 pub mod history;
+pub mod job;
 pub mod journal;
 pub mod knobs;
 pub mod limits;

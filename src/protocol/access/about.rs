@@ -37,6 +37,7 @@ fn subject(request: &Request) -> String {
         Request::Order { order, .. } => order_text(order),
         Request::Join { name, .. } => name.clone(),
         Request::BackupDirectory(step) => step.about(),
+        Request::Job(request) => request.about(),
         Request::RegisterNode { node, token, .. } => format!("{} with {}", node.name, token.id()),
         other => match other.target() {
             crate::target::Target::Shard(shard) if shard != crate::id::DIRECTORY_SHARD => shard.to_string(),

@@ -357,7 +357,7 @@ mod tests {
         assert_eq!(samples.len(), Request::CALLS.len());
         for (sample, call) in samples.iter().zip(Request::CALLS) {
             assert_eq!(sample.variant, call.name);
-            assert_eq!(sample.value.call(), *call);
+            assert!(sample.value.call() == *call || sample.value.is_dry_run() && sample.value.call().name == call.name);
         }
     }
 

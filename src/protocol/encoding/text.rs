@@ -114,6 +114,7 @@ rules! {
     "BodyOf::Timer" "action": 0, NAME_BYTES_MAX, Line;
     "BodyOf::Timer" "name": 0, NAME_BYTES_MAX, Line;
     "BodyOf::Timer" "params": 0, DOCUMENT_BYTES_MAX, Any;
+    "BodyOf::Withdrawn" "by": 0, REASON_BYTES_MAX, Line;
     "Change::Activity" "because": 0, REASON_BYTES_MAX, Line;
     "Change::Activity" "by": 0, REASON_BYTES_MAX, Line;
     "Change::Patch" "0": 0, DOCUMENT_BYTES_MAX, Any;
@@ -148,6 +149,10 @@ rules! {
     "Edit::Service" "0": 1, POSITION_BYTES_MAX, Service;
     "Erasure" "service": 1, POSITION_BYTES_MAX, Service;
     "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;
+    "Examined" "conflict": 0, RESUME_BYTES_MAX, Any;
+    "Examined" "fields": 0, WORD_BYTES_MAX * 4, Any;
+    "Examined" "foreign": 0, RESUME_BYTES_MAX, Any;
+    "Extras" "confirmed": 1, NAME_BYTES_MAX, Line;
     "FollowStep::Begin" "collector": 1, VALUE_BYTES_MAX, Word;
     "FollowStep::Claim" "collector": 1, VALUE_BYTES_MAX, Word;
     "FollowStep::Report" "collector": 1, VALUE_BYTES_MAX, Word;
@@ -173,7 +178,24 @@ rules! {
     "InboxWrite::Skip" "by": 0, REASON_BYTES_MAX, Line;
     "InboxWrite::ToRun" "action": 1, WORD_BYTES_MAX, Word;
     "InboxWrite::ToRun" "data": 0, crate::inbox::DATA_BYTES_MAX, Any;
+    "Job" "by": 0, REASON_BYTES_MAX, Line;
+    "Job" "detail": 0, RESUME_BYTES_MAX, Any;
+    "Job" "kind": 0, WORD_BYTES_MAX, Word;
+    "Job" "object": 0, RESUME_BYTES_MAX, Any;
+    "JobBatch" "user": 0, REASON_BYTES_MAX, Line;
+    "JobCommand::Advance" "failure": 0, RESUME_BYTES_MAX, Any;
+    "JobCursor" "resume": 0, RESUME_BYTES_MAX, Any;
+    "JobEdit::Patch" "0": 0, DOCUMENT_BYTES_MAX, Any;
+    "JobItem" "stale": 0, index::ENTRY_KEY_BYTES_MAX, Any;
+    "JobPass" "prefix": 0, key::ENTITY_KEY_BYTES_MAX, Key;
+    "JobPlan" "without_history": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "JobSelection" "conditions": 1, RESUME_BYTES_MAX, Any;
+    "JobSelection" "prefix": 0, key::ENTITY_KEY_BYTES_MAX, Key;
+    "JobSelection" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "JobTask::Index" "name": 1, POSITION_BYTES_MAX, Service;
+    "JobTask::Renew" "0": 0, NAME_BYTES_MAX, Line;
     "LedgerCommand::Turn" "result": 0, SCHEMA_BYTES_MAX, Any;
+    "Listed" "detail": 0, REASON_BYTES_MAX, Any;
     "NewSchema" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "NewSchema" "text": 0, SCHEMA_BYTES_MAX, Any;
     "NewService" "name": 1, POSITION_BYTES_MAX, Service;
@@ -259,6 +281,11 @@ rules! {
     "Request::SignCertificate" "csr_pem": 1, PEM_BYTES_MAX, Lines;
     "Request::SignCertificate" "user": 0, USER_NAME_BYTES_MAX, Word;
     "Request::StartOp" "because": 0, REASON_BYTES_MAX, Line;
+    "Revert" "key": 1, key::ENTITY_KEY_BYTES_MAX, Key;
+    "Revert" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "Saved" "document": 0, DOCUMENT_BYTES_MAX, Any;
+    "Scan" "prefix": 0, key::ENTITY_KEY_BYTES_MAX, Key;
+    "Scan" "resume": 0, RESUME_BYTES_MAX, Any;
     "Schedule::Cron" "expression": 1, crate::timer::CRON_BYTES_MAX, Line;
     "Schedule::Cron" "zone": 1, WORD_BYTES_MAX, Line;
     "SchemaRecord" "because": 0, REASON_BYTES_MAX, Line;
@@ -267,7 +294,10 @@ rules! {
     "SchemaText" "text": 0, SCHEMA_BYTES_MAX, Any;
     "Scope::service" "0": 1, POSITION_BYTES_MAX, Service;
     "Segment::Field" "0": 0, crate::path::SEGMENT_BYTES_MAX, Any;
+    "Selected" "services": 1, SERVICE_NAME_BYTES_MAX, Service;
     "Selection" "handler": 1, WORD_BYTES_MAX, Word;
+    "Selector::Job" "1": 0, REASON_BYTES_MAX, Line;
+    "Selector::User" "0": 1, REASON_BYTES_MAX, Line;
     "ServiceInfo" "kept_because": 0, REASON_BYTES_MAX, Any;
     "ServiceInfo" "name": 1, POSITION_BYTES_MAX, Service;
     "Settlement::Refund" "resource": 0, NAME_BYTES_MAX, Line;
@@ -295,6 +325,10 @@ rules! {
     "TurnEntry" "json": 0, crate::workflow::ENTRY_BYTES_MAX, Any;
     "UserWrite" "user": 0, REASON_BYTES_MAX, Line;
     "Walk::After" "0": 1, POSITION_BYTES_MAX, Service;
+    "Work::Index" "from": 0, key::ENTITY_KEY_BYTES_MAX, Key;
+    "Work::Index" "name": 1, POSITION_BYTES_MAX, Service;
+    "Work::UndoUser" "name": 1, REASON_BYTES_MAX, Line;
+    "Work::UndoUser" "services": 1, SERVICE_NAME_BYTES_MAX, Service;
     "Write" "key": 0, key::ENTITY_KEY_BYTES_MAX, Key;
     "Write" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
 }

@@ -123,7 +123,7 @@ pub enum BodyOf<R> {
         /// Who did it, and why.
         by: String,
     },
-    /// A partial confirm, a refund, or the answer to one. Only nodes see it: see [`Body::for_clients`].
+    /// A partial confirm, a refund, or the answer to one.
     Settlement(Settlement),
     /// A handler's reply to a call. Only nodes see it.
     Reply {
@@ -153,6 +153,14 @@ pub enum BodyOf<R> {
     },
     /// The outcome of an `Ask`. Only nodes see it.
     Answer { token: String, outcome: Answer },
+    /// A message that an operator has cancelled. Its receiver refuses it, unless it has applied it already.
+    Withdrawn { by: String, message: Option<Box<R>> },
+    /// A `Reply` with the name of its call, by which the caller recognizes a reply to its predecessor.
+    ReplyTo {
+        session: u64,
+        number: u64,
+        reply: Option<Box<R>>,
+    },
 }
 
 /// Stores a missing name as the empty text, as releases up to 0.3.0 did.
@@ -267,6 +275,11 @@ pub enum ActivityAction {
         /// The session that it was refused in.
         session: u64,
         /// Its number there.
+        number: u64,
+    },
+    /// Like `Cancel`, for a message that is known to have taken effect. Its sender runs no compensation.
+    SkipApplied {
+        /// Its number.
         number: u64,
     },
 }
@@ -461,6 +474,15 @@ impl Body {
         self.map_returned(|_| None)
     }
 
+    /// Without the wrapper that only its receiver needs.
+    pub fn unwrapped(self) -> Self {
+        match self {
+            Self::Withdrawn { by, .. } => Self::Cancelled { by },
+            Self::ReplyTo { reply: Some(reply), .. } => Self::sent_again(*reply),
+            other => other,
+        }
+    }
+
     /// As it was sent.
     pub fn sent_again(returned: Returned) -> Self {
         returned.map_returned(|_| None)
@@ -519,6 +541,15 @@ impl<R> BodyOf<R> {
             Self::Ask { token, action, params } => BodyOf::Ask { token, action, params },
             Self::Answer { token, outcome } => BodyOf::Answer { token, outcome },
             Self::Cancelled { by } => BodyOf::Cancelled { by },
+            Self::Withdrawn { by, message } => BodyOf::Withdrawn {
+                by,
+                message: message.and_then(map),
+            },
+            Self::ReplyTo { session, number, reply } => BodyOf::ReplyTo {
+                session,
+                number,
+                reply: reply.and_then(map),
+            },
             Self::Settlement(message) => BodyOf::Settlement(message),
             Self::Reply { action, params, reply } => BodyOf::Reply { action, params, reply },
             Self::Timer {
@@ -550,9 +581,9 @@ impl<R> BodyOf<R> {
             Self::Cancel { .. } => "cancel",
             Self::Decided { .. } => "decided",
             Self::Refused { .. } => "refused",
-            Self::Cancelled { .. } => "cancelled",
+            Self::Cancelled { .. } | Self::Withdrawn { .. } => "cancelled",
             Self::Settlement(message) => message.summary().0,
-            Self::Reply { .. } | Self::Answer { .. } => "reply",
+            Self::ReplyTo { .. } | Self::Reply { .. } | Self::Answer { .. } => "reply",
         }
     }
 
@@ -589,6 +620,8 @@ impl<R> BodyOf<R> {
             Self::Leave { relation } => relation.as_ref().map_or(0, String::len),
             Self::Detach { field: text } | Self::Cancelled { by: text } => text.len(),
             Self::Reserve { resource, .. } => resource.len() + 30,
+            Self::Withdrawn { by, message } => by.len() + message.as_ref().map_or(0, |body| size(body)),
+            Self::ReplyTo { reply, .. } => 20 + reply.as_ref().map_or(0, |body| size(body)),
             Self::Decided { reason, .. } => reason.len() + 30,
             Self::Settlement(_) => NAME_BYTES_MAX + 40,
             Self::Reply { action, params, reply } => action.len() + params.len() + reply.len(),
@@ -643,6 +676,8 @@ impl Body {
             | Body::Reply { .. }
             | Body::Ask { .. }
             | Body::Answer { .. }
+            | Body::Withdrawn { .. }
+            | Body::ReplyTo { .. }
             | Body::Timer { .. } => bad(
                 Code::BadRequest,
                 format!("`{}` is said by entities themselves and not by hand", self.action()),

@@ -78,7 +78,7 @@ impl How {
     pub fn of(change: &crate::write::Change) -> Self {
         use crate::write::Change;
         match change {
-            Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } => How::Put,
+            Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Reinstate(_) => How::Put,
             Change::Post(_) => How::Post,
             Change::Patch(_) => How::Patch,
             Change::Delete => How::Delete,

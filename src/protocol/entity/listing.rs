@@ -218,6 +218,7 @@ mod tests {
                 updated_ms: 0,
                 bytes: 0,
                 document: Default::default(),
+                extras: None,
                 expires_ms: None,
             };
             let items = inside.by_ref().take(limit as usize).map(item).collect();

@@ -17,6 +17,7 @@ pub mod parcel;
 pub mod path;
 pub mod predicate;
 pub mod reclaim;
+pub mod reinstate;
 pub mod reservation;
 pub(super) mod scan;
 pub mod tentative;

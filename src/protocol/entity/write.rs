@@ -52,16 +52,17 @@ impl Write {
             Change::Commit(commit) => commit.check(),
             Change::Tentative(step) => step.check(),
             Change::Inbox(write) => write.check(),
+            Change::Reinstate(saved) => saved.check(),
             Change::Delete | Change::Send { .. } | Change::Reindex { .. } | Change::Activity { .. } => Ok(()),
         }
     }
 
-    /// An unconditional write with a random id. The key of a [`Change::Post`] is empty.
+    /// An unconditional write with a new id. The key of a [`Change::Post`] is empty.
     pub fn new(service: &str, key: &str, change: Change) -> Self {
         Self {
             service: service.to_owned(),
             key: key.to_owned(),
-            id: RequestId::random(),
+            id: RequestId::fresh(),
             condition: Condition::Always,
             change,
         }
@@ -173,6 +174,9 @@ pub enum Change {
     Commit(Commit),
     /// A call, a worker's results, or an operator's decision on parked messages.
     Inbox(Box<crate::inbox::InboxWrite>),
+    /// Puts the entity back to a saved state. It runs no action of the schema, and needs feature level 4.
+    #[doc(hidden)]
+    Reinstate(Box<crate::reinstate::Saved>),
 }
 
 /// Entries of one entity that are taken back at once.
@@ -195,6 +199,7 @@ impl Change {
             Change::Tentative(wanted) => wanted.size(),
             Change::Commit(commit) => commit.size(),
             Change::Inbox(write) => crate::codec::length(write),
+            Change::Reinstate(saved) => crate::codec::length(saved),
             Change::Reindex { field, stale, .. } => {
                 field.encoded().len() + stale.iter().map(|entry| entry.len() + 2).sum::<usize>()
             }

@@ -27,6 +27,10 @@ pub const FORM: Form = Form {
         ("Request", requests::VARIANTS),
         ("Response", answers::VARIANTS),
         ("InboxResponse", answers::INBOX_VARIANTS),
+        ("Change", requests::CHANGES),
+        ("BodyOf", requests::BODIES),
+        ("ActivityAction", requests::ACTIVITY_ACTIONS),
+        ("ListContent", &["Keys", "Documents", "Candidates"]),
         (
             "DirectoryStep",
             &[
@@ -114,6 +118,8 @@ pub const FORM: Form = Form {
         Added::optional("ReplicaStatus", "", &["is_estimate", "deleted", "lane"]),
         Added::optional("AccessList", "", &["users"]),
         Added::optional("Child", "", &["service"]),
+        Added::optional("ListItem", "", &["extras"]),
+        Added::optional("ShardStep", "Load", &["age_ms"]),
         Added::optional("RebuildStep", "", &["level"]),
         Added::optional("Usage", "", &["history_samples"]),
         Added::optional("QuotaStatus", "", &["history_cuts"]),

@@ -24,6 +24,19 @@ pub(super) const VARIANTS: &[&str] = &[
     "HandlerStats", "Pull", "Routes", "SchemaRevision", "Salvage", "Retained", "SearchHistory", "Versions", "EraseHistory", "SkipTime",
 ];
 
+#[rustfmt::skip]
+pub(super) const CHANGES: &[&str] = &[
+    "Put", "Post", "Patch", "Delete", "Send", "Activity", "PutFor", "Tentative", "Reindex", "PutUntil", "Commit", "Inbox",
+];
+
+#[rustfmt::skip]
+pub(super) const BODIES: &[&str] = &[
+    "Put", "Merge", "Delete", "Detach", "Call", "Attach", "Leave", "Reserve", "Confirm", "Cancel", "Decided", "Refused",
+    "Cancelled", "Settlement", "Reply", "Timer", "Ask", "Answer",
+];
+
+pub(super) const ACTIVITY_ACTIONS: &[&str] = &["Retry", "Park", "Unpark", "Cancel", "Skip", "SendAgain", "Drop"];
+
 pub(super) type OldRequest<R> = Variant<Old, R>;
 
 #[derive(Serialize, Deserialize)]

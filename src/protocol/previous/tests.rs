@@ -35,6 +35,10 @@ fn every_request_arrives_with_its_meaning() {
             assert_eq!(sent, Err(CodecError::TooNew("protobuf")));
             continue;
         }
+        if matches!(request, Request::Job(_) | Request::JobScan(_) | Request::JobBatch(_)) {
+            assert!(matches!(sent, Err(CodecError::TooNew(_))));
+            continue;
+        }
         // A dry run uses none of these.
         match &mut request {
             Request::Write {
@@ -50,6 +54,10 @@ fn every_request_arrives_with_its_meaning() {
             | Request::SetService { id, dry_run: true, .. }
             | Request::Order { id, dry_run: true, .. } => *id = RequestId(0),
             Request::Rebuild(step) => step.level = 0,
+            Request::BackupShard {
+                step: crate::backup::ShardStep::Load { age_ms, .. },
+                ..
+            } => *age_ms = 0,
             _ => {}
         }
         if let Err(CodecError::TooNew(_)) = sent {
@@ -73,11 +81,20 @@ fn every_request_arrives_with_its_meaning() {
 #[test]
 fn every_answer_arrives_unchanged() {
     for sample in (0..32).flat_map(|seed| Sampler::new(seed).variants::<Response>()) {
-        let mut response = sample.value;
+        let (text, mut response) = (format!("{:?}", sample.value), sample.value);
         match &mut response {
             Response::Status(status) => make_plausible(status),
             // These answers and fields are new.
             Response::Backup(answer) if matches!(**answer, crate::backup::BackupResponse::Erasures(_)) => continue,
+            Response::Job(_) => continue,
+            // A node unwraps these messages before it shows them.
+            _ if ["Withdrawn {", "ReplyTo {"]
+                .iter()
+                .any(|wrapper| text.contains(wrapper)) =>
+            {
+                continue;
+            }
+            Response::Listed { items, .. } => items.iter_mut().for_each(|item| item.extras = None),
             Response::Children(children) => children.iter_mut().for_each(|child| child.service = None),
             Response::Told(told) => match &mut **told {
                 crate::operator::Told::Quotas(status) => status.history_cuts.clear(),

@@ -310,6 +310,7 @@ fn entry_item(key: &str, entry: &ListItem) -> Option<ListItem> {
         bytes: fields.len() as u32,
         document: entry.document.slice_ref(fields),
         expires_ms: None,
+        extras: None,
     })
 }
 
@@ -321,5 +322,6 @@ fn list_item(key: String, entity: Entity) -> ListItem {
         bytes: entity.document.len() as u32,
         document: entity.document,
         expires_ms: entity.expires_ms,
+        extras: None,
     }
 }

@@ -104,3 +104,19 @@ fn check_operand(path: &Path, kind: &FieldType, value: &str, checks_bounds: bool
         false => Err(tell(&violations)),
     }
 }
+
+/// Reads the conditions of a job. With a schema they mean what they do in a query.
+pub(crate) fn parse_matches(text: &str, schema: Option<&Schema>) -> Result<Vec<crate::job::Match>, String> {
+    let of = |predicate, instants| crate::job::Match { predicate, instants };
+    Ok(match schema {
+        None => Vec::from_iter(
+            Predicate::parse_all(text)?
+                .into_iter()
+                .map(|predicate| of(predicate, false)),
+        ),
+        Some(schema) => {
+            let filters = Filter::parse(text, schema)?.into_iter();
+            Vec::from_iter(filters.map(|filter| of(filter.predicate, *filter.kind.item() == FieldType::Timestamp)))
+        }
+    })
+}

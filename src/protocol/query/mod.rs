@@ -18,6 +18,7 @@ pub use crate::schema::rebuild::IndexState;
 pub use cache::IndexCache;
 #[doc(hidden)]
 pub use execute::{index_state, run};
+pub(crate) use filter::parse_matches;
 
 /// Most conditions of a query.
 pub const CONDITIONS_MAX: usize = 16;

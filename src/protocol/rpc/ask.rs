@@ -17,6 +17,7 @@ use crate::inbox::{
     ResultsReceipt,
 };
 use crate::inspection::{Host, Inspected, Setting, Topic};
+use crate::job::{Job, JobAction, JobRequest, JobResponse, Listed, Plan, Work};
 use crate::key::Position;
 use crate::op::{Goal, Op, OpAction, OpBlocker, OpView, Pace, Settings};
 use crate::operator::{Order, PlacementRule, PlanView, Question, RuleView, ShardEvent, Told};
@@ -235,4 +236,20 @@ asks! {
     access() -> AccessList = Request::Question(Question::Access), [Told] { Told::Access(list) => list };
     retention() -> Retention = Request::Question(Question::Retention), [Told] { Told::Retention(all) => all };
     quotas() -> QuotaStatus = Request::Question(Question::Quotas), [Told] { Told::Quotas(status) => status };
+}
+
+fn job_request(request: JobRequest) -> Request {
+    Request::Job(Box::new(request))
+}
+
+// Jobs.
+asks! {
+    plan_job(work: Work) -> Plan = job_request(JobRequest::Plan(work)), [Job] { JobResponse::Plan(plan) => plan };
+    start_job(work: Work, rate: u32, expected: u64, id: RequestId) -> Job =
+        job_request(JobRequest::Start { work, rate, expected, id }), [Job] { JobResponse::Job(job, _) => job };
+    jobs() -> Vec<Job> = job_request(JobRequest::List), [Job] { JobResponse::Jobs(all) => all };
+    job(job: OpId, skip: Option<u32>) -> (Job, Vec<Listed>) =
+        job_request(JobRequest::Show { job, skip }), [Job] { JobResponse::Job(job, listed) => (job, listed) };
+    control_job(job: OpId, action: JobAction, id: RequestId) -> Job =
+        job_request(JobRequest::Control { job, action, is_admin: false, id }), [Job] { JobResponse::Job(job, _) => job };
 }

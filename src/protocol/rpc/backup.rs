@@ -52,6 +52,9 @@ pub enum ShardStep {
         first: u64,
         revision_offset: u64,
         records: Bytes,
+        /// The time since the backup, by which each time to live is shortened.
+        #[serde(default)]
+        age_ms: u64,
     },
     /// Starts to serve, once the shard has all `records` and the schemas of `revision`.
     Open {

@@ -52,6 +52,7 @@ macro_rules! calls {
                 let call = match self { $(Request::$name { .. } => Call { name: stringify!($name), kind: Kind::$kind },)* };
                 match self {
                     Request::Write { dry_run: true, .. } => Call { kind: Kind::Read, ..call },
+                    Request::JobBatch(batch) if batch.is_dry_run => Call { kind: Kind::Read, ..call },
                     _ => call,
                 }
             }
@@ -159,6 +160,9 @@ calls! {
     SearchHistory(search): Read, Viewer, Target::Position(search.from.clone()), None, "history";
     EraseHistory { service, key, resume, id }: Shard, Admin, erasure::Cursor::target(resume, Position::new(service, key)), Some(*id), "admin";
     SkipTime { .. }: Local, Admin, Target::Any, None, "status";
+    Job(request): Operator, request.role(), DIRECTORY, request.id(), "admin";
+    JobScan(scan): Read, scan.role(), Target::Position(scan.from.clone()), None, "list";
+    JobBatch(batch): Shard, batch.role(), batch.target(), None, "job";
 }
 
 /// A pattern for the requests that have a dry run.
@@ -219,6 +223,7 @@ impl Request {
     /// Whether it only predicts its answer. It then changes nothing, whichever role it requires.
     pub fn is_dry_run(&self) -> bool {
         matches!(self, with_dry_run!(true) | Request::TryClose { .. })
+            || matches!(self, Request::JobBatch(batch) if batch.is_dry_run)
     }
 
     /// The dry run of this request; a request that changes nothing is its own. `None`: it has no dry run, and must not be sent.
@@ -236,7 +241,7 @@ impl Request {
             write, has_chosen_id, ..
         } = &mut self
         {
-            *has_chosen_id = looks_numbered(write.id);
+            *has_chosen_id = looks_numbered(write.id) || write.id.is_old();
         }
         self
     }
@@ -250,6 +255,8 @@ impl Request {
                 content: ListContent::Keys | ListContent::Documents,
                 ..
             } | Request::Samples { .. }
+                | Request::JobScan(_)
+                | Request::JobBatch(_)
                 | Request::TransferLeader { dry_run: false, .. }
         );
         let rebuilds = matches!(self, Request::Write { write, dry_run: false, .. } if matches!(write.change, Change::Reindex { .. }));
@@ -288,7 +295,8 @@ impl Request {
         // A lease is only in memory, and expires.
         let is_lease = self.is_pull() || matches!(self, Request::Inbox { .. });
         let is_show = matches!(self, Request::BackupDirectory(step) if step.is_show())
-            || matches!(self, Request::Salvage(step) if step.refused.is_empty());
+            || matches!(self, Request::Salvage(step) if step.refused.is_empty())
+            || matches!(self, Request::Job(request) if request.id().is_none());
         !self.is_dry_run() && !is_lease && !is_show && (self.id().is_some() || self.role() != Viewer)
     }
 
@@ -301,6 +309,7 @@ impl Request {
             | Request::Children { .. }
             | Request::Retained { .. }
             | Request::SearchHistory(_)
+            | Request::JobScan(_)
             | Request::History { .. } => true,
             Request::Write {
                 write, dry_run: false, ..
@@ -341,7 +350,10 @@ fn write_role(write: &Write) -> Role {
         Change::Inbox(write) if matches!(**write, InboxWrite::Skip { .. } | InboxWrite::Clear { .. }) => Admin,
         // Ending a message without its effect takes more than writing its sender.
         Change::Activity { action, .. } => match action {
-            ActivityAction::Cancel { .. } | ActivityAction::Skip | ActivityAction::Drop { .. } => Admin,
+            ActivityAction::Cancel { .. }
+            | ActivityAction::Skip
+            | ActivityAction::SkipApplied { .. }
+            | ActivityAction::Drop { .. } => Admin,
             ActivityAction::Retry
             | ActivityAction::Park
             | ActivityAction::Unpark
@@ -357,13 +369,14 @@ fn write_role(write: &Write) -> Role {
         | Change::Tentative(_)
         | Change::Inbox(_)
         | Change::Commit(_)
+        | Change::Reinstate(_)
         | Change::Reindex { .. } => Role::Writer,
     }
 }
 
 fn write_counter(write: &Write) -> &'static str {
     match write.change {
-        Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } => "put",
+        Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Reinstate(_) => "put",
         Change::Post(_) => "post",
         Change::Patch(_) => "patch",
         Change::Delete => "delete",
@@ -417,8 +430,10 @@ mod tests {
                 let request = sample.value;
                 // Its own fields are indented once.
                 let text = format!("{request:#?}");
-                let has_id = text.contains("\n    id: RequestId(");
-                let is_dry_run = text.contains("\n    dry_run: true");
+                let has_id = text.contains("\n    id: RequestId(")
+                    || matches!(request, Request::Job(_)) && text.contains("\n        id: RequestId(");
+                let is_dry_run = text.contains("\n    dry_run: true")
+                    || matches!(&request, Request::JobBatch(batch) if batch.is_dry_run);
                 let only_asks = is_dry_run || matches!(request, Request::ShowRequest { .. });
                 let is_write = request.call().kind == Kind::Write;
                 assert_eq!(

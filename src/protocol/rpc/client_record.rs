@@ -131,6 +131,14 @@ impl ClientRecords {
         })
     }
 
+    /// Whether the client of this request last asked before this time, or may have lost its record since.
+    pub fn is_silent(&self, id: RequestId, since_ms: u64) -> bool {
+        Numbered::of(id).is_some_and(|request| match self.clients.get(&request.client) {
+            Some(record) => record.seen_ms < since_ms,
+            None => self.clients.len() >= CLIENTS_MAX,
+        })
+    }
+
     /// A request has come. `kept_ms`: how long a client that does not ask is remembered, at the least. Adds what it changes to `changed`.
     pub fn note(&mut self, id: RequestId, now_ms: u64, kept_ms: u64, changed: &mut Vec<RecordBefore>) {
         let Some(request) = Numbered::of(id) else { return };

@@ -75,7 +75,7 @@ pub enum Request {
         /// The trace that it is part of, which follows the messages that it causes.
         #[serde(default)]
         trace: Option<TraceParent>,
-        /// Its id looks numbered, but its caller chose it. See [`Request::with_chosen_id`].
+        /// Its id looks like a library's, but its caller chose it or has kept it. See [`Request::with_chosen_id`].
         #[serde(default)]
         has_chosen_id: bool,
         /// Check and answer, change nothing.
@@ -594,6 +594,15 @@ pub enum Request {
     /// Moves the clocks of a development cluster's only node to its next timer, if the node has nothing else to do.
     #[doc(hidden)]
     SkipTime { limit_ms: u64 },
+    /// Plans, starts, shows or controls a job.
+    #[doc(hidden)]
+    Job(Box<crate::job::JobRequest>),
+    /// Finds the next entities of a job in one shard.
+    #[doc(hidden)]
+    JobScan(Box<crate::job::Scan>),
+    /// Does a job's work on some entities of one shard, or predicts its outcome.
+    #[doc(hidden)]
+    JobBatch(Box<crate::job::Batch>),
 }
 
 /// What a listing returns.
@@ -609,6 +618,9 @@ pub enum ListContent {
         /// Read from the end. The answer's `next` is then the new `to`.
         backward: bool,
     },
+    /// Documents, and [`ListItem::extras`].
+    #[doc(hidden)]
+    States,
 }
 
 impl ListContent {
@@ -799,6 +811,9 @@ pub enum Response {
     /// To `SkipTime`: the milliseconds that were skipped, or what the node is busy with.
     #[doc(hidden)]
     Skipped(Result<u64, String>),
+    /// The answer to a request about jobs.
+    #[doc(hidden)]
+    Job(Box<crate::job::JobResponse>),
 }
 
 /// What a joining host gets.
@@ -897,4 +912,8 @@ pub struct ListItem {
     pub document: Bytes,
     /// As in [`Entity`].
     pub expires_ms: Option<u64>,
+    /// Present if a put of the document would not be enough to restore the entity, and the request asked for states.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub extras: Option<Box<crate::reinstate::Extras>>,
 }

@@ -103,6 +103,11 @@ impl Schema {
         action.map_or((None, false), |action| (action.mark.as_deref(), action.park))
     }
 
+    /// Whether a put can do more than store its document and update what is derived from it.
+    pub fn has_actions_or_timers(&self) -> bool {
+        !self.actions.is_empty() || self.timers().next().is_some()
+    }
+
     /// The parents that a document names: field, service, key.
     pub fn parents_of(&self, document: &Document) -> Vec<(String, String, String)> {
         let named = self.parents.iter().filter_map(|relation| {
@@ -276,6 +281,43 @@ impl Ruleset {
             }
         }
         Ok(Ok(sends))
+    }
+
+    /// What an entity that is put back tells its parents. They update their links and aggregates, and run no action.
+    pub fn relinks(&self, change: &Transition, is_known: bool) -> Vec<Send> {
+        let mut sends = self.parent_news(change, is_known);
+        for send in &mut sends {
+            if let Body::Attach { relation, .. } = Arc::make_mut(&mut send.body) {
+                *relation = None;
+            }
+        }
+        sends
+    }
+
+    /// Whether an undo can take back this consequence of a change: it keeps a link, or changes only a child's own rows.
+    pub fn stays_in_family(&self, to: &str, body: &Body) -> bool {
+        let is_child = self.own.schema.children.iter().any(|relation| relation.service == to);
+        let has_handler = |child: &Arc<Schema>| child.handler(body.action()).is_some();
+        matches!(body, Body::Attach { .. } | Body::Leave { .. })
+            || is_child && !self.related.get(to).is_some_and(has_handler)
+    }
+
+    /// Whether a message from this service is a parent's cascade or action, or a child's refusal of one.
+    pub fn comes_from_family(&self, from: &str, body: &Body) -> bool {
+        let schema = &self.own.schema;
+        let parent = schema.parent_field(from).and(self.related.get(from));
+        match body {
+            Body::Put { .. } | Body::Merge { .. } | Body::Delete | Body::Detach { .. } => parent.is_some(),
+            Body::Call { action, .. } => parent.is_some_and(|parent| {
+                let is_it = |own: &Action| matches!(&own.does, Does::Call { name, .. } if name == action);
+                parent.actions.iter().any(is_it)
+            }),
+            Body::Refused { action, .. } => {
+                schema.children.iter().any(|relation| relation.service == from)
+                    && schema.compensation(from, action).is_none()
+            }
+            _ => false,
+        }
     }
 
     /// The messages for a child that has just attached to a parent with this document. A condition sees each field as newly set.

@@ -124,6 +124,9 @@ pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
             format!("1 to {DOCUMENT_BYTES_MAX} are allowed"),
         );
     }
+    if limits.retry_window_ms < super::RETRY_WINDOW_MS {
+        say("limits.retry_window".into(), "must be at least 1d".into());
+    }
     if limits.children_per_update > CHILDREN_PER_UPDATE_MAX {
         say(
             "limits.children_per_update".into(),

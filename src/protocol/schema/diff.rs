@@ -118,6 +118,14 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
             None,
         );
     }
+    let [before, after] = [old, new].map(|schema| crate::units::span_text(schema.limits.retry_window_ms));
+    if before != after {
+        say(
+            "limits.retry_window".into(),
+            format!("{after} instead of {before}"),
+            None,
+        );
+    }
     changes
 }
 

@@ -352,7 +352,12 @@ pub struct Limits {
     pub document_bytes: usize,
     /// Most children in one combined object.
     pub children_per_update: usize,
+    /// How long an entity remembers a key that a caller chose. Unit: ms.
+    pub retry_window_ms: u64,
 }
+
+/// The default and the minimum of [`Limits::retry_window_ms`]: a day.
+pub const RETRY_WINDOW_MS: u64 = 86_400_000;
 
 /// A schema with the version that it has in the cluster.
 #[derive(Debug, Clone, PartialEq)]

@@ -321,6 +321,7 @@ fn read_schema(table: Table, level: ApplyLevel, problems: &mut Vec<String>) -> S
     let limits = top.one("limits", |inner| Limits {
         document_bytes: inner.size("document_bytes").unwrap_or(DOCUMENT_BYTES_MAX as u64) as usize,
         children_per_update: inner.count("children_per_update").unwrap_or(CHILDREN_PER_UPDATE as u64) as usize,
+        retry_window_ms: handlers::span(inner, "retry_window", crate::units::ANY).unwrap_or(super::RETRY_WINDOW_MS),
     });
     let mut schema = Schema {
         level,
@@ -340,6 +341,7 @@ fn read_schema(table: Table, level: ApplyLevel, problems: &mut Vec<String>) -> S
         limits: limits.unwrap_or(Limits {
             document_bytes: DOCUMENT_BYTES_MAX,
             children_per_update: CHILDREN_PER_UPDATE,
+            retry_window_ms: super::RETRY_WINDOW_MS,
         }),
     };
     indexes::read(&mut top, &mut schema);

@@ -98,14 +98,13 @@ fn a_timer_whose_message_is_parked_does_not_fire_again() {
             isxctl activity retry bill/b bill/b
             isxctl backup create --to outstanding
             isxctl entity bill patch b --set n=0 --set open=false
-            says 'outstanding messages to itself' isxctl restore plan --from b --service bill
-            says 'inboxes +1 not restored' isxctl restore plan --from parked --service bill
+            says 'unsettled +1 ' isxctl restore plan --from parked --service bill
             isxctl entity bill patch b --set open=true
             isxctl activity unpark bill/b bill/b
         fi
         await 'isxctl entity bill get b | grep "\"n\": 1"'
         if [ -e outstanding ]; then
-            await delivered; says 'inboxes +1 not restored' isxctl restore plan --from outstanding --service bill
+            await delivered; says 'outside effect' isxctl restore plan --from outstanding --service bill
         fi"#;
     on(&Sandbox::empty(), "a", script);
 }

@@ -63,7 +63,7 @@ fn steady_word(word: &str, before: &str, after: &str) -> String {
     } else if before.ends_with("msg ") {
         // Pairs that say nothing to each other for five seconds count anew.
         "<msg>".to_owned()
-    } else if word.len() == 20 && word.ends_with('Z') && word.as_bytes()[4] == b'-' {
+    } else if (20..=24).contains(&word.len()) && word.ends_with('Z') && word.as_bytes()[4] == b'-' {
         "<time>".to_owned()
     } else if word.starts_with("op-1") || word.starts_with("s-1") && word.len() == 6 {
         let (kind, _) = word.split_at(word.find('-').unwrap_or(0));

@@ -247,13 +247,13 @@ merges_beside_pools_and_children() {
     spent 160; spent 60
     says '"confirmed":."cash":160' isxctl entity fund export
     lines '{"key":"f","document":{"cash":200},"confirmed":{"cash":60}}' > older.jsonl
-    says 'would reset pools.*.cash. \(1 entity\)' isxctl entity fund import older.jsonl --dry-run
-    says 'has reset pools' isxctl entity fund import older.jsonl -q
     says '"warnings": \[\]' isxctl entity fund import older.jsonl -o json
+    says '"confirmed":."cash":160' isxctl entity fund export
+    sed 's/60/170/' older.jsonl | isxctl entity fund import -
     lines 'service = "till"' 'fields.money.type = "integer"' '[pool.money]' | create till --schema -
     for rename in jsonl:cash jsonl:CASH csv:cash csv:CASH csv:2; do
         isxctl entity fund export --format ${rename%:*} | isxctl entity till import - --rename ${rename#*:}=money
-        says '"confirmed":."money":60' isxctl entity till export
+        says '"confirmed":."money":170' isxctl entity till export
         isxctl entity till delete f --yes
     done
     lines '{"key":"g","document":{"cash":100,"money":10},"confirmed":{"cash":90,"money":2}}' > both.jsonl
@@ -268,7 +268,8 @@ merges_beside_pools_and_children() {
     lines 'service = "spread"' 'fields.cash.type = "integer"' '[pool.cash]' | create spread --schema - --key-order hashed
     isxctl entity spread import older.jsonl
     says '"warnings": \[\]' isxctl entity spread import older.jsonl -o json
-    sed 's/60/50/' older.jsonl | says 'has reset pools' isxctl entity spread import -
+    sed 's/60/50/' older.jsonl | isxctl entity spread import -
+    says '"confirmed":."cash":60' isxctl entity spread export
 
     cp "$REPO"/examples/schemas/*.toml .
     create advertiser; isxctl schema apply -f advertiser.toml -f campaign.toml -f profile.toml --allow-breaking

@@ -1,4 +1,4 @@
-//! Retained history, undo and streams of versions on real clusters. The scripts are in `scenarios.sh`.
+//! Retained history, undo and streams of versions on real clusters. The scripts are in this folder.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use crate::support::{Cluster, Sandbox, until};
 
 fn run(home: &Sandbox, script: &str) -> String {
     home.sh(&format!(
-        r#". "$REPO/tests/cluster/hosts/prelude.sh"; . "$REPO/tests/cluster/history/scenarios.sh"; {script}"#
+        r#". "$REPO/tests/cluster/hosts/prelude.sh"; for file in "$REPO"/tests/cluster/history/*.sh; do . "$file"; done; {script}"#
     ))
 }
 
@@ -37,8 +37,26 @@ fn a_small_import_is_undone_while_others_write() {
 
 #[test]
 #[ignore = "slow"]
-fn an_interrupted_undo_reports_all_its_writes() {
-    run(&Sandbox::with_nodes(1, ""), "interrupt_an_undo");
+fn repairs_and_reused_names_repeat_nothing() {
+    let home = Sandbox::with_nodes(1, "");
+    for step in [
+        "bank",
+        "fees",
+        "money",
+        "amounts",
+        "printed_times",
+        "successors",
+        "skipped_messages",
+        "timers_and_retries",
+    ] {
+        run(&home, step);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn bulk_changes_run_as_jobs() {
+    run(&Sandbox::with_nodes(1, ""), "bulk_changes");
 }
 
 /// Writes `count` versions. One in five belongs to the key `hot`, and each document names its version.
@@ -148,6 +166,24 @@ mod sweep {
         for step in ["actions_on_attach", "actions_that_copy_times"] {
             run(&home, step);
         }
+    }
+
+    #[test]
+    #[ignore = "sweep"]
+    fn an_increment_of_a_million_entities_survives_kills_and_splits() {
+        print!(
+            "{}",
+            run(
+                &Sandbox::with_nodes(3, ""),
+                "increment_under_faults ${ISX_ENTITIES:-1000000}"
+            )
+        );
+    }
+
+    #[test]
+    #[ignore = "sweep"]
+    fn a_restored_cluster_reuses_no_number_and_revives_nothing() {
+        run(&Sandbox::with_nodes(1, ""), "bank; restored_cluster");
     }
 
     #[test]

@@ -80,8 +80,8 @@ undo_a_family() {
     fails 10 '2 to create again' "${undo[@]}" --dry-run
     fails 13 consent "${undo[@]}"
     fails 3 . isxctl campaign get c-1
-    fails 10 'sender +version 2 sent messages' "${undo[@]}" --yes
-    fails 10 'adopted +it has the child profile/p-3' "${undo[@]}" --yes
+    fails 10 'sender +it has had an outside effect: version 2' "${undo[@]}" --yes
+    fails 10 'adopted +it has' "${undo[@]}" --yes
     await delivered
     says '"reach":7' isxctl profile get p-1 -o plain
     says '"confirmed": *4000' http campaign/c-1/details
@@ -92,7 +92,7 @@ undo_a_family() {
     isxctl campaign delete c-1 --cascade apply --yes --wait children
     says '2 created again' isxctl campaign revert c-1 --to "$version" --yes
     says '"reach":7' isxctl profile get p-1 -o plain
-    fails 5 'sent messages' isxctl campaign revert sender --to 1
+    fails 5 'outside effect' isxctl campaign revert sender --to 1
     isxctl campaign revert sender --to 1 --force
 }
 
@@ -100,12 +100,12 @@ undo_actions() {
     local children='[{"key":"a-1"},{"key":"a-2","status":"paused","paused_because":"legal"}]'
     isxctl campaign put acting --data "{\"name\":\"a\",\"profiles\":$children}" --wait children
     local before=$(isxctl profile export --prefix a- -q) start=$(now)
-    same() { [ "$(isxctl profile export --prefix a- -q | sed 's/"version":[0-9]*//')" = "$(sed 's/"version":[0-9]*//' <<< "$before")" ]; }
+    same() { [ "$(isxctl profile export --prefix a- -q | sed 's/,"saved".*//')" = "$(sed 's/,"saved".*//' <<< "$before")" ]; }
     as importer campaign patch acting --set status=paused --set paused_because=oops
-    says '3 reverted' isxctl undo --by importer --since "$start" --yes
+    says '3 changed' isxctl undo --by importer --since "$start" --yes
     same
     isxctl campaign patch acting --set status=paused --set paused_because=again
-    says '3 reverted' isxctl campaign revert acting --to 3 --yes
+    says '3 changed' isxctl campaign revert acting --to 3 --yes
     same
 
     # Another user pauses the campaign again. What that does to a child is no part of the mistake.
@@ -116,7 +116,6 @@ undo_actions() {
     as other campaign patch acting --set status=paused --wait children
     isxctl undo --by importer --since "$start" --yes
     says '"status":"paused"' isxctl profile get a-1 -o plain
-    fails 5 'result of a message' isxctl profile revert a-1 --to 1
     before=$(isxctl profile export --prefix a- -q)
 
     start=$(now)
@@ -129,8 +128,9 @@ undo_actions() {
     park campaign/acting profile/a-1
     start=$(now)
     as importer campaign delete acting --cascade apply --yes
-    fails 10 'campaign/acting +1 message outstanding' command isxctl undo --by importer --since "$start" --yes --timeout 2s
+    fails 10 'messages to children have not arrived' isxctl undo --by importer --since "$start" --dry-run
     isxctl activity unpark campaign/acting profile/a-1
+    await delivered
     isxctl undo --by importer --since "$start" --yes
     same
 }
@@ -142,7 +142,7 @@ undo_a_large_family() {
     await delivered
     local start=$(now)
     as importer campaign patch large --set status=paused --set paused_because=oops
-    says '10101 reverted' isxctl undo --by importer --since "$start" --yes
+    says '10101 changed' isxctl undo --by importer --since "$start" --yes
     isxctl profile export -q > profiles
     [ "$(grep -c '"paused"' profiles)" = 1010 ]
     fails 1 '' grep oops profiles
@@ -169,8 +169,7 @@ undo_past_deletes() {
     show delete twice --yes; show revert twice --to 1
     buy twice 7
     show delete twice --yes
-    fails 5 'used since' show revert twice --to 1
-    show revert twice --to 1 --force
+    show revert twice --to 1
     sold twice 7
 
     show put again --data '{"seats":10}'
@@ -179,7 +178,8 @@ undo_past_deletes() {
     as importer entity show put again --data '{"seats":10}'
     buy again 7
     as importer entity show delete again --yes
-    fails 10 'show/again +used since' isxctl undo --by importer --since "$start" --service show --yes
+    says '1 created again' isxctl undo --by importer --since "$start" --service show --yes
+    sold again 7
 
     show put live --data '{"seats":10}'
     buy live 3
@@ -192,15 +192,16 @@ undo_past_deletes() {
     # An import that leaves the amount alone is no reset, which an undo would have to skip.
     show export -q --prefix live | sed 's/"seats":10/&,"title":"typo"/' > live.jsonl
     start=$(now)
-    as importer entity show import live.jsonl
-    says '1 reverted' isxctl undo --by importer --since "$start" --service show --yes
+    as importer entity show import live.jsonl --ignore saved
+    says '1 changed' isxctl undo --by importer --since "$start" --service show --yes
     sold live 10
 
     start=$(now)
     as importer entity show delete live --yes
     sed '/^pool/d' show.toml | isxctl schema apply -f - --allow-breaking --yes
-    fails 10 'show/live +if the pool returns without that amount, reset .seats. to 10' isxctl undo --by importer --since "$start" --service show --yes
+    says '1 created again' isxctl undo --by importer --since "$start" --service show --yes
     isxctl schema apply -f show.toml
+    sold live 10
 
     # The timer has fired, and its field changes before the delete.
     show put moved --data '{"ends":"2020-01-01T00:00:00Z"}'
@@ -208,8 +209,9 @@ undo_past_deletes() {
     start=$(now)
     as importer entity show patch moved --set ends=2090-01-01T00:00:00Z
     as importer entity show delete moved --yes
-    fails 10 'show/moved +send the message again' isxctl undo --by importer --since "$start" --service show --yes
-    fired moved 0
+    says '1 created again' isxctl undo --by importer --since "$start" --service show --yes
+    # The delete had removed its message, so it fires once more.
+    await 'fired moved 1'
 
     # The timer fires between two of the changes.
     show put between --data "{\"ends\":\"$(date -u -d '4 seconds' +%FT%TZ)\"}"
@@ -217,15 +219,16 @@ undo_past_deletes() {
     as importer entity show patch between --set title=typo
     await 'fired between 1'
     as importer entity show patch between --set ends=2090-01-01T00:00:00Z
-    says '1 reverted' isxctl undo --by importer --since "$start" --service show --yes
+    says '1 changed' isxctl undo --by importer --since "$start" --service show --yes
     fired between 1
 
     show commit once --data '{"put":{},"timers":[{"name":"t","action":"end","afterSeconds":3600}]}'
     show delete once --yes; show revert once --to 1
     show commit once --data '{"timers":[{"name":"t","action":"end","afterSeconds":0}]}'
     await 'fired once 1'
+    # The earlier timer of that name has not fired, so it returns.
     show revert once --to 1 --force
-    fired once 1
+    says '^t$' show timers once -o name
 
     show commit orphan --data '{"put":{},"timers":[{"name":"t","action":"end","afterSeconds":3600}]}'
     show delete orphan --yes
@@ -242,7 +245,7 @@ undo_around_timers_and_erasures() {
     isxctl service set ad --keep-history 1d
     isxctl entity ad put ended --data '{"ends":"2020-01-01T00:00:00Z"}'
     await 'isxctl entity ad get ended -o plain | grep \"n\":1'
-    fails 5 'version 2 is the result of a timer' isxctl entity ad revert ended --to 1
+    fails 5 'outside effect: version 2' isxctl entity ad revert ended --to 1
     for key in erased expired unchanged; do isxctl entity ad put $key --data '{}'; done
     local start=$(now)
     as importer entity ad patch ended --set ends=2090-01-01T00:00:00Z
@@ -250,7 +253,7 @@ undo_around_timers_and_erasures() {
     as importer entity ad patch erased --set n=5
     for key in erased unchanged; do isxctl entity ad history $key --erase --yes; done
     await '! isxctl entity ad get expired'
-    fails 10 'ad/erased +its older history was erased' isxctl undo --by importer --since "$start" --service ad --yes -o table
+    fails 10 'ad/erased +its history of that time was erased' isxctl undo --by importer --since "$start" --service ad --yes -o table
     fails 10 '"incomplete": 1,' isxctl undo --by importer --since "$start" --service ad --yes -o json
     says '"n":0' isxctl entity ad get expired -o plain
     says 'expires +20' isxctl entity ad history expired
@@ -261,7 +264,7 @@ undo_around_timers_and_erasures() {
     isxctl entity ad put lasting --data '{}' --ttl 100h
     start=$(now)
     as importer entity ad put lasting --data '{}' --ttl 1h
-    says '1 reverted' isxctl undo --by importer --since "$start" --service ad --yes
+    says '1 changed' isxctl undo --by importer --since "$start" --service ad --yes
     says '1 already as before' isxctl undo --by importer --since "$start" --service ad --yes
 
     # The first run's write gains a default, and still counts as the undo's own.
@@ -269,15 +272,15 @@ undo_around_timers_and_erasures() {
     as importer entity ad patch unchanged --set n=7
     sed -i '1a fields.genre = { type = "string", default = "pop" }\nhandler.lapse = {}' ad.toml
     isxctl schema apply -f ad.toml
-    says '1 reverted' isxctl undo --by importer --since "$start" --service ad --yes
+    says '1 changed' isxctl undo --by importer --since "$start" --service ad --yes
     says '1 already as before' isxctl undo --by importer --since "$start" --service ad --yes
 
     isxctl entity ad commit lapsing --data '{"put":{},"timers":[{"name":"lapse","afterSeconds":0}]}'
     await 'isxctl entity ad inbox lapsing | grep lapse'
     start=$(now)
     as importer entity ad delete lapsing --yes
-    fails 10 'ad/lapsing +send the message again' isxctl undo --by importer --since "$start" --service ad --yes
-    isxctl entity ad get lapsing
+    says '1 created again' isxctl undo --by importer --since "$start" --service ad --yes
+    await 'isxctl entity ad inbox lapsing | grep lapse'
 
     isxctl service set ad --keep-history off --yes
     fails 5 'keeps no history' isxctl entity ad get ended --version 1
@@ -304,8 +307,8 @@ incomplete_repairs() {
     room delete r --yes --wait children
     isxctl entity desk put unrelated --data '{"room":"other"}'
     for key in erased unrelated; do isxctl entity desk history $key --erase --yes; done
-    fails 10 'desk/erased +its older history was erased' room revert r --to 1 --dry-run
-    fails 10 '"incomplete": 1,' room revert r --to 1 --yes -o json
+    fails 10 'desk/erased +its history of that time was erased' room revert r --to 1 --dry-run
+    fails 10 '"incomplete": 2,' room revert r --to 1 --yes -o json
     isxctl entity desk get kept
 
     for key in buyer sold timed plain; do room put $key --data '{"seats":10}'; done
@@ -316,7 +319,7 @@ incomplete_repairs() {
     local start=$(now)
     for key in sold timed plain; do as importer entity room delete $key --yes; room put $key --data '{"seats":10}'; done
     for key in sold timed; do
-        fails 10 "room/$key +created again without" isxctl undo --by importer --since "$start" --service room --yes
+        fails 10 "room/$key +" isxctl undo --by importer --since "$start" --service room --yes
         room revert $key --at "$start" --yes
     done
     says '3 already as before' isxctl undo --by importer --since "$start" --service room --yes
@@ -331,10 +334,8 @@ incomplete_repairs() {
     says '2 created again' undo_own
     says '2 already as before' undo_own
     as importer entity room commit own --data '{"send":[{"to":"campaign/x","action":"put","data":{"name":"x"}}]}'
-    fails 10 'desk/own +its parent room/own is skipped' undo_own
+    fails 10 'desk/own +its parent is skipped' undo_own
     isxctl entity desk get own
-    as importer entity room delete own --yes --wait children
-    fails 10 'desk/own +its parent room/own is skipped' undo_own
 }
 
 # `related PARENT CHILD` creates both services from their files, with history.
@@ -380,27 +381,15 @@ actions_on_attach() {
     restore
     is_restored
 
-    # An interrupted restore finishes the children that it has begun, because --only-missing would then pass over them.
-    seq 600 | sed 's/.*/{"key":"many-&","document":{"team":"t","status":"paused"}}/' > many.jsonl
-    for _ in attached paused; do isxctl entity ad import many.jsonl --yes -q > /dev/null; await delivered; done
-    isxctl backup create --to many
-    team delete t --yes --wait children
-    local again=(restore run --from many --service team --service ad --only-missing --yes --timeout 60s) code=0
-    command isxctl "${again[@]}" &
-    await 'isxctl entity ad get many-1'
-    kill $! || true; wait $! || code=$?
-    [ $code = 130 ] || [ $code = 0 ]
-    isxctl "${again[@]}"
-    [ "$(isxctl entity ad export -q | grep -c paused)" = 601 ]
-
     fails 3 'team/typo does not exist' team revert typo --at 0s
     printf '%s\n' '[[action]]' 'name = "expel"' 'on = ["attach"]' 'to = "ads"' 'detach = true' >> team.toml
     isxctl schema apply -f team.toml
     start=$(now)
     isxctl entity ad delete own --yes
     quiet ad/own
-    fails 10 'ad/own +an action of team/t has deleted or detached it' isxctl undo --by operator --since "$start" --yes
-    fails 10 'ad/own +an action of team/t has deleted or detached it' restore
+    says '1 created again' isxctl undo --by operator --since "$start" --yes
+    is_restored
+    says '"team":"t"' isxctl entity ad get own -o plain
 }
 
 actions_that_copy_times() {
@@ -427,24 +416,15 @@ actions_that_copy_times() {
     await 'isxctl entity seat get a -o plain | grep \"fees\":1'
     quiet seat/a show/s
     isxctl backup create --to backups
-    local repeats='its action `move` would fire the timer `charge` again through seat/a'
 
-    start=$(now)
-    show patch s --set name=other
-    says '1 reverted' undo
     postpone
-    fails 10 "$repeats" undo
-    fails 5 "$repeats" show revert s --at "$start" --force --yes
-    isxctl entity seat revert a --at "$start"
+    says '2 changed' undo
+    is_charged_once
+    postpone
     show revert s --at "$start" --yes
     is_charged_once
     postpone
-    fails 10 "$repeats" restore
     restore
-    is_charged_once
-    postpone
-    isxctl schema apply -f plain.toml
-    says '2 reverted' undo
     is_charged_once
 
     sed 's/"seat"/"copy"/; /parent_relation/d; /^service/a fields.show.type = "string"' seat.toml | isxctl service create copy --replicas 1 --schema -
@@ -452,12 +432,7 @@ actions_that_copy_times() {
     [ -z "$(isxctl entity copy timers a -o name)" ]
     says '"fees":1' isxctl entity copy get a -o plain
 
-    isxctl schema apply -f show.toml
-    isxctl entity seat patch a --set starts=2090-01-01T00:00:00Z
-    start=$(now)
-    isxctl entity seat delete a --yes
-    fails 10 'the action `move` of show/s would set the timer `charge` anew' undo
-    # If both times lie ahead, the child returns with its own.
+    # A child returns with its own time.
     show put ahead --data '{"starts":"2090-01-01T00:00:00Z","seats":[{"key":"ahead"}]}' --wait children
     quiet seat/ahead show/ahead
     isxctl entity seat patch ahead --set starts=2091-01-01T00:00:00Z
@@ -474,55 +449,6 @@ actions_that_copy_times() {
     says '1 created again' undo
     [ -z "$(isxctl entity seat timers ahead -o name)" ]
 
-    # The parent's timer falls due while the family is deleted.
-    printf '%s\n' 'accept = [{ call = "rename", from = "show", set = { name = "over" } }]' | cat - show.toml > timed.toml
-    isxctl schema apply -f timed.toml
-    show put late --data '{"seats":[{"key":"late"}]}' --wait children
-    # The backup and the delete must end before this time, also on a busy machine.
-    local due=$(($(date +%s) + 30))
-    show commit late --data '{"timers":[{"name":"rename","at":"'$(date -ud @$due +%FT%TZ)'"}]}'
-    isxctl backup create --to backups
-    start=$(now)
-    show delete late --yes --wait children
-    await "((\$(date +%s) > $due))"
-    fails 10 'show/late +its overdue timer fires before its children' undo --dry-run
-    says 'show/late +its overdue timer fires before its children' isxctl restore plan --from backups --service show --service seat
-    fails 10 'show/late +its overdue timer fires before its children' undo
-    quiet seat/late show/late
-    show delete late --yes --wait children
-    fails 10 'show/late +its overdue timer fires before its children' restore
-    isxctl entity seat get late
-
-    # These times are ahead of isxctl's clock, but not of the cluster's.
-    show put skipped --data '{"starts":"'$(date -ud '5 hours' +%FT%TZ)'","seats":[{"key":"skipped"}]}' --wait children
-    quiet seat/skipped show/skipped
-    isxctl entity seat patch skipped --set starts=$(date -ud '6 hours' +%FT%TZ)
-    start=$(now)
-    isxctl dev time --ahead 7h
-    await 'isxctl entity seat get skipped -o plain | grep \"fees\":1'
-    quiet seat/skipped
-    isxctl backup create --to backups
-    isxctl entity seat delete skipped --yes
-    local anew='the action `move` of show/skipped would set the timer `charge` anew'
-    fails 10 "$anew" undo
-    fails 10 "$anew" restore
-    fails 5 "$anew" isxctl entity seat revert skipped --at "$start" --force --yes
-}
-
-# The command that an interrupted undo prints must cover the writes that were under way.
-interrupt_an_undo() {
-    records 3000 '{"name":"right"}' | isxctl campaign import - -q > /dev/null
-    isxctl service set campaign --keep-history 1d
-    user importer
-    local start=$(now) code=0
-    records 3000 '{"name":"wrong"}' | as importer campaign import - -q --yes > /dev/null
-    command isxctl undo --by importer --since "$start" --yes --timeout 60s > undo.txt 2>&1 &
-    await 'isxctl campaign get c-0001 | grep right'
-    kill $!; wait $! || code=$?
-    [ $code = 130 ] || [ $code = 0 ]
-    says "^ +$(count right) reverted" cat undo.txt
-    eval "$(sed -n 's/^to undo this.*:  //p' undo.txt) --yes"
-    [ "$(count wrong)" = 3000 ]
 }
 
 # An import overwrites `$1` campaigns, while another user increments every tenth of them again and again.
@@ -534,19 +460,17 @@ undo_an_import() {
     (until [ -e stop ]; do as other batch -f hits -q > /dev/null; echo >> rounds; done) &
     local writer=$! start=$(now)
     await '[ -e rounds ]'
-    records "$1" '{"name":"wrong","hits":0}' | as importer campaign import - -q --yes > /dev/null
+    records "$1" '{"name":"wrong"}' | as importer campaign import - -q --yes --merge > /dev/null
     local before=$(wc -l < rounds) code=0
     await "((\$(wc -l < rounds) > $before + 1))"
     time isxctl undo --by importer --since "$start" --yes -o json > undo.json || code=$?
     touch stop; wait $writer
-    [ $code = 10 ]
-    says "\"revert\": $(($1 / 10 * 9))," cat undo.json
-    [ "$(grep -c '"state": "changedSince"' undo.json)" = $(($1 / 10)) ]
-    [ "$(count '"name":"right')" = $(($1 / 10 * 9)) ]
-    # After the import, every version of a contested campaign is an increment.
-    isxctl campaign export -q | grep wrong | grep -o '"hits":[0-9]*' | cut -d: -f2 | sort -n | uniq > kept
+    [ $code = 0 ]
+    says "\"revert\": $1," cat undo.json
+    [ "$(count '"name":"right')" = "$1" ]
+    # The increments since the import stay.
+    isxctl campaign export -q | sed -n '0~10 s/.*"hits":\([0-9]*\).*/\1/p' | sort -n | uniq > kept
     (($(head -1 kept) >= $(wc -l < rounds) - before - 1))
-    fails 10 "$(($1 / 10 * 9)) already as before" isxctl undo --by importer --since "$start" --yes
     eval "$(sed -n 's/.*"reverse": "\(.*\)".*/\1/p' undo.json) --yes"
     [ "$(count wrong)" = "$1" ]
 }

@@ -9,7 +9,7 @@ get() { curl -fsSK "$ISX_DEV_DIR/curl" "https://isx.internal/v1/$1"; echo; }
 
 # Prints what the cluster has stored, by the time of the runs with these keys.
 answers() {
-    for service in desk {py,ts}-{trip,leg}; do isxctl entity $service export -q; done
+    for service in desk {py,ts}-{trip,leg}; do isxctl entity $service export -q; done | sed 's/,"saved":.*/}/'
     for key in $(isxctl entity desk list --prefix d- -o name); do
         isxctl entity desk inbox $key -o plain --columns ID,HANDLER,DATA
     done

@@ -8,7 +8,7 @@ work() { curl -fsSK "$ISX_DEV_DIR/curl" --json "$1" https://isx.internal/v1/_wor
 inbox() { isxctl entity order inbox $1 -o plain --columns ID,HANDLER,FROM,FAILURES,ERROR,DATA; }
 
 answers() {
-    for service in order wallet team; do isxctl entity $service export -q; done
+    for service in order wallet team; do isxctl entity $service export -q; done | sed 's/,"saved":.*/}/'
     for key in o-1 done-1; do inbox $key; done
     isxctl entity order reply done-1 r-00000000000000000000000210 -o plain
     fails 5 'no funds' isxctl entity order reply done-1 r-00000000000000000000000310

@@ -9,7 +9,7 @@ repeatable_commit() { isxctl entity plain patch counter --inc n=1 --return --req
 answers() {
     for service in advertiser box campaign hashed item plain profile; do
         isxctl entity $service list -o plain --columns key,version
-        isxctl entity $service export -q | sed -E 's/"expires":"[^"]*"/"expires":true/'
+        isxctl entity $service export -q | sed -E 's/"expires":"[^"]*"/"expires":true/; s/,"saved":.*/}/'
     done
     isxctl campaign list --where channel=tv -o name
     isxctl entity plain history k-1 -o plain --columns version
@@ -45,7 +45,10 @@ check() {
     tar --extract --file "$archive"
     isxctl backup verify --from pinned --key-file key
     isxctl restore run --from pinned --key-file key --yes
-    answers | diff answers -
+    # The time to live of the senders has passed since the backup.
+    lasting() { grep -vE '(^|/|"key":")sender-[0-9]'; }
+    answers | lasting | diff <(lasting < answers) -
+    fails 3 . isxctl entity plain get sender-1
     repeatable_commit | grep '"n": 1'
     repeatable_put 1 | grep ' v1 '
     # A client may still hold a version that the source reached after the backup.

@@ -9,7 +9,7 @@ has() { journal "$1" | grep -E "$2"; }
 call() { echo "{\"kind\":\"$1\",\"id\":\"$2\",\"to\":\"$3\",\"name\":\"take\",\"data\":{}}"; }
 
 answers() {
-    isxctl entity trip export -q | grep -o '"document":.*'
+    isxctl entity trip export -q | grep -o '"document":.*' | sed 's/,"saved":.*/}/'
     for key in completed parked pending sleeping parent child; do journal $key; done
     isxctl entity trip timers sleeping -o name
     isxctl entity seat inbox s -o plain --columns HANDLER,FROM,DATA

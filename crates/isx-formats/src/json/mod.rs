@@ -14,7 +14,7 @@ use isx_protocol::units::parse_instant;
 use isx_protocol::{grammar, syntax};
 
 /// The members of a line of `export`.
-const ENVELOPE: [&str; 4] = ["key", "document", "expires", "confirmed"];
+const ENVELOPE: [&str; 5] = ["key", "document", "expires", "confirmed", "saved"];
 
 pub(crate) fn read(
     window: Window,
@@ -253,7 +253,7 @@ impl<'a> Reader<'a> {
     }
 
     fn envelope(&self, members: &Document<'_>, unmatched: &mut Unmatched<'_>) -> Result<Entity> {
-        let [key, document, expires, confirmed] = ENVELOPE.map(|wanted| {
+        let [key, document, expires, confirmed, saved] = ENVELOPE.map(|wanted| {
             self.renamed(members)
                 .find_map(|(name, value)| (name == wanted).then_some(value))
         });
@@ -292,6 +292,7 @@ impl<'a> Reader<'a> {
             document: self.inner_document(document, members, unmatched),
             expires_ms: expires.filter(|value| *value != "null").map(expiry).transpose()?,
             confirmed: parse_confirmed(confirmed.unwrap_or("{}"), new_pool)?,
+            saved: saved.map(isx_protocol::export::parse_origin).transpose()?.map(Box::new),
         })
     }
 }

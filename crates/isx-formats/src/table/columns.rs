@@ -34,6 +34,7 @@ pub(super) enum Role {
     Unknown,
     Expires,
     Confirmed,
+    Saved,
     OtherFields,
 }
 
@@ -201,6 +202,7 @@ pub(super) fn of_header<'s>(
             _ if ignored.contains(&at) || field == export::KEY => (Role::Ignored, None),
             (export::EXPIRES, _) => (Role::Expires, Some(&TIMESTAMP)),
             (export::CONFIRMED, _) => (Role::Confirmed, Some(&JSON)),
+            (export::SAVED, _) => (Role::Saved, Some(&JSON)),
             (export::OTHER, _) => (Role::OtherFields, Some(&JSON)),
             (_, None) if !field.is_empty() => (Role::Field(vec![field.to_owned()]), is_export.then_some(&JSON)),
             (_, Some(fields)) if let Some((path, kind)) = resolve(field, fields) => (Role::Field(path), Some(kind)),

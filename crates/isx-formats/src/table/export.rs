@@ -15,6 +15,7 @@ use isx_text::BOM;
 pub(crate) const KEY: &str = "isx.key";
 pub(super) const EXPIRES: &str = "isx.expires";
 pub(super) const CONFIRMED: &str = "isx.confirmed";
+pub(super) const SAVED: &str = "isx.saved";
 /// A JSON object of the fields that have no column, or do not fit its type.
 pub(super) const OTHER: &str = "isx.other";
 
@@ -73,6 +74,7 @@ impl CsvWriter {
         for (name, text) in [
             (EXPIRES, entity.text("expires").as_deref()),
             (CONFIRMED, entity.field("confirmed")),
+            (SAVED, entity.field("saved")),
             (OTHER, other.as_deref()),
         ] {
             if let Some(text) = text {

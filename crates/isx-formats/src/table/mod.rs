@@ -463,6 +463,7 @@ impl Table<'_> {
                 Role::Unknown => return Err(self.unknown_columns()),
                 Role::Field(path) => fields.push((&path[..], json()?)),
                 Role::Expires => entity.expires_ms = Some(parse_instant(json()?.trim_matches('"'))?),
+                Role::Saved => entity.saved = Some(Box::new(isx_protocol::export::parse_origin(&json()?)?)),
                 Role::Confirmed => entity.confirmed = parse_confirmed(&json()?, |pool| self.field_of(pool))?,
                 Role::OtherFields => other = Some(export::unescape(&cell.text)),
             }

@@ -106,7 +106,7 @@ pub(crate) async fn retry(env: &Environment, act: &Act, message: Option<MessageN
 }
 
 pub(crate) async fn cancel(env: &Environment, act: &Act, name: MessageName) -> Ended {
-    take_back(env, act, Some(name)).await
+    take_back(env, act, Some(name), false).await
 }
 
 /// One message that something is done about.
@@ -130,7 +130,7 @@ impl Taken {
 }
 
 /// Takes a message back, or gives one up that was refused: the one of this name, or the first.
-pub(crate) async fn take_back(env: &Environment, act: &Act, name: Option<MessageName>) -> Ended {
+pub(crate) async fn take_back(env: &Environment, act: &Act, name: Option<MessageName>, is_applied: bool) -> Ended {
     let verb = if name.is_some() { "cancel" } else { "skip" };
     if act.because.is_empty() {
         let text = format!("{verb} takes a message back for ever: those who come later want a reason");
@@ -212,7 +212,12 @@ pub(crate) async fn take_back(env: &Environment, act: &Act, name: Option<Message
             named(&to)
         );
         // By its number also where it is the first: another may be the first by the time this arrives.
-        let id = write_agreed(env, &client, act, ActivityAction::Cancel { number }, &what).await?;
+        let action = if is_applied {
+            ActivityAction::SkipApplied { number }
+        } else {
+            ActivityAction::Cancel { number }
+        };
+        let id = write_agreed(env, &client, act, action, &what).await?;
         Ok((sends, taken, id))
     };
     let done = done.await;
@@ -241,7 +246,7 @@ async fn write_agreed(
 }
 
 async fn write(env: &Environment, client: &Client, act: &Act, action: ActivityAction) -> Result<RequestId, CtlError> {
-    let id = act.request_id.unwrap_or_else(RequestId::random);
+    let id = act.request_id.unwrap_or_else(RequestId::fresh);
     let change = Change::Activity {
         with: act.partner.position(),
         action,

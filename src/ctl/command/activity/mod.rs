@@ -97,7 +97,14 @@ pub enum MessageCommand {
     #[command(
         before_help = "Examples:\n  isxctl activity skip campaign/c-1 profile/p-17 --because 'p-17 can never take it' --confirm campaign/c-1"
     )]
-    Skip(Act),
+    Skip {
+        /// The pair.
+        #[command(flatten)]
+        act: Act,
+        /// The message has taken effect, so its sender must not compensate for it
+        #[arg(long)]
+        applied: bool,
+    },
     /// Check that both ends of each pair agree on messages and reserved amounts
     #[command(before_help = "Examples:\n  isxctl activity audit\n  isxctl activity audit --of campaign --sample 1000")]
     Audit {
@@ -147,7 +154,7 @@ async fn messages(env: &Environment, command: MessageCommand) -> Ended {
         MessageCommand::Retry { act, message } => retry(env, &act, message).await,
         MessageCommand::Park(act) => change(env, &act, "park", ActivityAction::Park).await,
         MessageCommand::Unpark(act) => change(env, &act, "unpark", ActivityAction::Unpark).await,
-        MessageCommand::Skip(act) => take_back(env, &act, None).await,
+        MessageCommand::Skip { act, applied } => take_back(env, &act, None, applied).await,
         MessageCommand::Audit { of, sample } => audit(env, of.as_deref(), sample.map(|n| n as usize)).await,
     }
 }

@@ -174,7 +174,7 @@ pub(crate) async fn run(env: &Environment, command: TentativeCommand) -> Ended {
 }
 
 async fn change(env: &Environment, entity: &Named, wanted: Tentative, how: &How) -> Ended {
-    let id = how.request_id.unwrap_or_else(RequestId::random);
+    let id = how.request_id.unwrap_or_else(RequestId::fresh);
     // Taking back an operation is no more dangerous than making one; a message is another matter.
     env.agreed();
     let client = env.connect().await?;

@@ -176,7 +176,7 @@ fn parse(line: u64, text: &str) -> Result<Item, String> {
     let mut write = Write {
         service,
         key,
-        id: named.unwrap_or_else(RequestId::random),
+        id: named.unwrap_or_else(RequestId::fresh),
         condition,
         change,
     };

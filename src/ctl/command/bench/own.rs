@@ -20,7 +20,7 @@ use isx_protocol::shard_map::Membership;
 
 /// Services for a load that names none: new ones with unused names.
 pub(super) fn new_names() -> Services {
-    let key = RequestId::random().entity_key().to_lowercase();
+    let key = RequestId::fresh().entity_key().to_lowercase();
     let main = format!("bench-{}", &key[..8]);
     Services {
         receivers: format!("{main}-receivers"),

@@ -43,7 +43,7 @@ struct Demo<'a> {
 
 pub(crate) async fn run(env: &Environment) -> Ended {
     let began = Instant::now();
-    let home = std::env::temp_dir().join(format!("isx-demo-{}", RequestId::random()));
+    let home = std::env::temp_dir().join(format!("isx-demo-{}", RequestId::fresh()));
     let made = std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700).create(&home);
     let made = made.and_then(|()| {
         SCHEMAS

@@ -64,7 +64,7 @@ pub(super) async fn call(env: &Environment, service: &str, args: CallArgs) -> En
         (None, None) => Bytes::from_static(b"{}"),
         (file, data) => read_document(&Document { file, data })?,
     };
-    let id = args.request_id.unwrap_or_else(RequestId::random);
+    let id = args.request_id.unwrap_or_else(RequestId::fresh);
     let call = Call {
         env,
         client: env.connect().await?,
@@ -118,7 +118,7 @@ async fn cancel_queued(
     };
     let lookup = ask::reply(service, key, request, 0);
     let write = Write {
-        id: RequestId::random(),
+        id: RequestId::fresh(),
         ..Write::new(service, key, InboxWrite::Cancel { request }.into())
     };
     // A write that finds nothing to cancel would count as a change.

@@ -1,20 +1,15 @@
 //! Export: all entities of a service as JSON lines or CSV, in key order. A document comes out as it was put.
-use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use crate::command::activity::ledger::pages;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::files::temporary_file_error;
 use crate::screen::Lines;
-use isx_client::Client;
 use isx_client::ListQuery;
 use isx_formats::CsvWriter;
 use isx_protocol::export::export_line;
-use isx_protocol::key::Position;
-use isx_protocol::request::ListItem;
 use isx_security::files::Draft;
 
 /// The format of an export.
@@ -48,49 +43,6 @@ impl Sink {
             Sink::Output(out) => out.finish(),
         }
     }
-}
-
-/// The ledger of an existing entity lists every declared pool. Reading the schema instead would need the directory's quorum.
-async fn may_have_pools(client: &Client, service: &str, items: &[ListItem]) -> Result<bool, CtlError> {
-    let Some(item) = items.first() else { return Ok(false) };
-    let holder = Position::new(service, &item.key);
-    if !pages(client, holder.clone(), holder.successor())
-        .await?
-        .pools
-        .is_empty()
-    {
-        return Ok(true);
-    }
-    // A deleted entity lists none.
-    Ok(client
-        .get(service, &item.key)
-        .await?
-        .is_none_or(|entity| entity.version != item.version))
-}
-
-/// What was taken from the pools of each entity. Without it, an import would grant a spent budget again.
-async fn confirmed_sums(
-    client: &Client,
-    service: &str,
-    items: &[ListItem],
-) -> Result<Vec<BTreeMap<String, i64>>, CtlError> {
-    let mut all = Vec::new();
-    for chunk in items.chunks(64) {
-        let read = |item: &ListItem| {
-            let (client, holder) = (client.clone(), Position::new(service, &item.key));
-            tokio::spawn(async move { pages(&client, holder.clone(), holder.successor()).await })
-        };
-        for task in chunk.iter().map(read).collect::<Vec<_>>() {
-            let pools = task.await.expect("reading does not panic")?.pools.into_iter();
-            all.push(
-                pools
-                    .filter(|pool| pool.confirmed > 0)
-                    .map(|pool| (pool.resource, pool.confirmed))
-                    .collect(),
-            );
-        }
-    }
-    Ok(all)
 }
 
 pub(crate) async fn export(
@@ -133,16 +85,11 @@ pub(crate) async fn export(
     let mut count = 0;
 
     loop {
-        let page = client.list(&query).await?;
-        let pools = match may_have_pools(&client, service, &page.items).await? {
-            true => confirmed_sums(&client, service, &page.items).await?,
-            false => Vec::new(),
-        };
-        for (at, item) in page.items.iter().enumerate() {
+        let page = client.list_states(&query).await?;
+        for item in &page.items {
             let mut line = export_line(&item.key, item.expires_ms, &item.document);
-            if let Some(pools) = pools.get(at).filter(|pools| !pools.is_empty()) {
-                line.truncate(line.len() - b"}\n".len());
-                line.extend(format!(",\"confirmed\":{}}}\n", serde_json::json!(pools)).bytes());
+            if let Some(extras) = &item.extras {
+                isx_protocol::export::add_extras(&mut line, (item.version, item.updated_ms), extras);
             }
             if let Some(table) = &mut table {
                 table.add(&line).map_err(temporary_file_error)?;
@@ -170,6 +117,8 @@ pub(crate) async fn export(
     bar.finish_and_clear();
     client.close().await;
     env.say(&format!("{count} exported"));
-    env.say("an export leaves out versions, history, messages, timers, open reservations and the schema; `isxctl backup create` keeps them");
+    env.say(
+        "an export leaves out history, messages, open reservations and the schema; `isxctl backup create` keeps them",
+    );
     Ok(exit::OK)
 }

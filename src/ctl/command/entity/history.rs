@@ -54,7 +54,7 @@ pub(crate) async fn history(env: &Environment, service: &str, key: &str, since: 
         .column("CAUSE", "cause", |line| line.row[4].clone())
         .whole(|line| line.item.clone());
     for version in versions.iter().filter(|version| version.updated_ms >= from_ms) {
-        let (cause, time) = (version.cause(), timestamp(version.updated_ms));
+        let (cause, time) = (version.cause(), crate::render::text::event_time(version.updated_ms));
         let is_deleted = version.how == How::Delete;
         let row = [
             version.version.to_string(),

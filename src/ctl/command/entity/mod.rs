@@ -1,4 +1,5 @@
 //! Entities: verbs, and what they are given.
+pub(crate) mod bulk;
 mod call;
 pub(super) mod children;
 mod commit;
@@ -9,7 +10,6 @@ mod history;
 mod import;
 mod inbox;
 mod list;
-pub(crate) mod purge;
 mod read;
 mod timeline;
 pub(super) mod watch;
@@ -102,11 +102,18 @@ pub enum EntityCommand {
     },
     /// Update fields of an entity with a merge patch or atomic operations
     #[command(
-        before_help = "Examples:\n  isxctl campaign patch c-1 --set budget.total=120\n  isxctl campaign patch c-1 --inc spend=5 --if 'spend<=95'\n  isxctl campaign patch c-1 --merge change.json --if-version 7"
+        before_help = "Examples:\n  isxctl campaign patch c-1 --set budget.total=120\n  isxctl campaign patch c-1 --inc spend=5 --if 'spend<=95'\n  isxctl campaign patch c-1 --merge change.json --if-version 7\n  isxctl campaign patch --where 'status = paused' --set budget=0"
     )]
     Patch {
-        /// Entity key
-        key: String,
+        /// Entity key; omit it with --where, --prefix or --all
+        #[arg(required = true, conflicts_with = "JobArgs")]
+        key: Option<String>,
+        /// Many entities.
+        #[command(flatten)]
+        many: bulk::Many,
+        /// The job for them.
+        #[command(flatten)]
+        job: crate::job::JobArgs,
         /// The patch.
         #[command(flatten)]
         document: PatchSource,
@@ -114,7 +121,7 @@ pub enum EntityCommand {
         #[command(flatten)]
         edits: Box<commit::Edits>,
         /// Fail unless the entity is at this version
-        #[arg(long, value_name = "V")]
+        #[arg(long, value_name = "V", conflicts_with = "many")]
         if_version: Option<u64>,
         /// Retry an earlier write under its id, without applying it twice
         #[arg(long, value_name = "ID")]
@@ -135,8 +142,15 @@ pub enum EntityCommand {
   the answer     return"
     )]
     Commit {
-        /// Entity key
-        key: String,
+        /// Entity key; omit it with --where, --prefix or --all
+        #[arg(required = true, conflicts_with = "JobArgs")]
+        key: Option<String>,
+        /// Many entities.
+        #[command(flatten)]
+        many: bulk::Many,
+        /// The job for them.
+        #[command(flatten)]
+        job: crate::job::JobArgs,
         /// The commit.
         #[command(flatten)]
         document: Document,
@@ -170,23 +184,22 @@ pub enum EntityCommand {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Delete an entity, or all entities with a prefix
-    #[command(group(clap::ArgGroup::new("many").args(["prefix", "all"]).conflicts_with_all(["key", "if_version", "cascade", "request_id", "Waiting"])))]
+    /// Delete an entity, or all entities that match
     Delete {
-        /// Entity key; omit it with --prefix or --all
-        #[arg(required = true)]
+        /// Entity key; omit it with --where, --prefix or --all
+        #[arg(required = true, conflicts_with = "JobArgs")]
         key: Option<String>,
-        /// Delete every entity whose key starts with this text
-        #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
-        prefix: Option<String>,
-        /// Delete every entity of the service
-        #[arg(long)]
-        all: bool,
+        /// Many entities.
+        #[command(flatten)]
+        many: bulk::Many,
+        /// The job for them.
+        #[command(flatten)]
+        job: crate::job::JobArgs,
         /// Fail unless the entity is at this version
-        #[arg(long, value_name = "V")]
+        #[arg(long, value_name = "V", conflicts_with = "many")]
         if_version: Option<u64>,
         /// Preview or apply the effect on the entity's children
-        #[arg(long, value_enum, value_name = "STEP")]
+        #[arg(long, value_enum, value_name = "STEP", conflicts_with = "many")]
         cascade: Option<Cascade>,
         /// Retry an earlier write under its id, without applying it twice
         #[arg(long, value_name = "ID")]
@@ -224,6 +237,16 @@ pub enum EntityCommand {
         /// Answer from the fields that an index includes, without reading the entities; they may lag
         #[arg(long)]
         index_only: bool,
+    },
+    /// Count entities
+    #[command(before_help = "Examples:\n  isxctl campaign count\n  isxctl campaign count --where 'status = paused'")]
+    Count {
+        /// Condition such as 'status = paused' (repeatable; needs no index)
+        #[arg(long = "where", value_name = "CONDITION")]
+        conditions: Vec<String>,
+        /// Count only keys with this prefix
+        #[arg(long, default_value = "")]
+        prefix: String,
     },
     /// Import entities from JSON, CSV, TSV or xlsx, or from exports of MongoDB and DynamoDB
     #[command(
@@ -374,13 +397,19 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             }
             change_entity(env, service, key, condition, change, request_id, &waiting).await
         }
+        EntityCommand::Count { conditions, prefix } => bulk::count(env, service, &prefix, conditions).await,
         EntityCommand::Commit {
             key,
+            many,
+            job,
             document,
             request_id,
             waiting,
         } => {
             let change = Change::Commit(Commit::from_json(&read_document(&document)?)?);
+            let Some(key) = key else {
+                return bulk::change(env, service, many, change, &job, request_id).await;
+            };
             if change.deletes() {
                 if request_id.is_none() {
                     write::try_change(env, service, &key, Condition::Always, change.clone()).await?;
@@ -398,7 +427,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             request_id,
             waiting,
         } => {
-            let id = request_id.unwrap_or_else(RequestId::random);
+            let id = request_id.unwrap_or_else(RequestId::fresh);
             let change = Change::PutFor {
                 document: read_document(&document)?,
                 ttl_ms: ttl.as_millis() as u64,
@@ -447,6 +476,8 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
         }
         EntityCommand::Patch {
             key,
+            many,
+            job,
             document,
             edits,
             if_version,
@@ -454,6 +485,9 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             waiting,
         } => {
             let change = commit::patch(&document, *edits)?;
+            let Some(key) = key else {
+                return bulk::change(env, service, many, change, &job, request_id).await;
+            };
             // A retry must get its first answer, whatever the document is by now.
             if request_id.is_none() {
                 commit::check_sets(env, service, &key, &document).await?;
@@ -461,7 +495,13 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             consent::confirm(env, service, &key, &change).await?;
             change_entity(env, service, key, version(if_version), change, request_id, &waiting).await
         }
-        EntityCommand::Delete { key: None, prefix, .. } => purge::run(env, service, &prefix.unwrap_or_default()).await,
+        EntityCommand::Delete {
+            key: None,
+            many,
+            job,
+            request_id,
+            ..
+        } => bulk::change(env, service, many, Change::Delete, &job, request_id).await,
         EntityCommand::Delete {
             key: Some(key),
             if_version,

@@ -174,6 +174,7 @@ mod tests {
             bytes: document.len() as u32,
             document: document.into(),
             expires_ms: None,
+            extras: None,
         };
         let fields = ["version", "n", "key", "a.b", "N", "no", ".n"].map(str::to_owned);
         let listing = listing(&fields).with([item]);

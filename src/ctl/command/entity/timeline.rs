@@ -18,7 +18,7 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::shell::command;
 use crate::render::table::Format;
-use crate::render::text::{counted, now_ms, timestamp};
+use crate::render::text::{counted, now_ms};
 use crate::render::timeline::{self, Troubles};
 use crate::render::{json, visible};
 
@@ -178,7 +178,7 @@ fn print(
             format!(
                 "{}\t{}\t{}\n",
                 entry.id,
-                timestamp(entry.time_ms),
+                crate::render::text::event_time(entry.time_ms),
                 visible::plain_cell(Some(&cause))
             )
         })),

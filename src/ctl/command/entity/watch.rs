@@ -11,7 +11,7 @@ use crate::exit;
 use crate::render::json;
 use crate::render::shell::command;
 use crate::render::table::Format;
-use crate::render::text::{rfc3339, timestamp};
+use crate::render::text::timestamp;
 use crate::render::{timeline, visible};
 use crate::screen::tell;
 use isx_client::{Scope, VersionEvent, Watch};
@@ -200,7 +200,7 @@ fn json_line(service: &str, item: &VersionChange, token: Option<&str>) -> String
     let change = &item.change;
     let mut object = json!({
         "schema": "isx.change/1", "service": service, "key": change.key, "version": change.version,
-        "deleted": change.deleted, "updated": rfc3339(change.updated_ms),
+        "deleted": change.deleted, "updated": isx_protocol::units::instant_text(change.updated_ms),
     });
     if let Some(cause) = &change.cause {
         object["cause"] = cause_json(cause);

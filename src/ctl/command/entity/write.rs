@@ -7,7 +7,6 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::render::json;
 use crate::render::table::Format;
-use crate::render::text::timestamp;
 use isx_client::Client;
 use isx_protocol::activity::Body;
 use isx_protocol::commit::{Committed, Part};
@@ -25,7 +24,7 @@ pub(crate) async fn change_entity(
     request_id: Option<RequestId>,
     waiting: &Waiting,
 ) -> Ended {
-    let id = request_id.unwrap_or_else(RequestId::random);
+    let id = request_id.unwrap_or_else(RequestId::fresh);
     let word = match (change.deletes(), env.global.dry_run) {
         (true, false) => "deleted",
         (false, false) => "committed",
@@ -164,7 +163,7 @@ pub(crate) async fn try_change(
     let write = Write {
         service: service.to_owned(),
         key: key.to_owned(),
-        id: RequestId::random(),
+        id: RequestId::fresh(),
         condition,
         change,
     };
@@ -198,7 +197,7 @@ pub(crate) fn print_written(
         Format::Json | Format::Yaml | Format::Jsonl | Format::Plain => {
             let mut answer = json!({
                 "schema": "isx.written/1", "service": service, "key": key, "version": version, "repeated": repeated,
-                "committed": timestamp(*updated_ms), "shard": shard.to_string(), "requestId": id.to_string(),
+                "committed": crate::render::text::event_time(*updated_ms), "shard": shard.to_string(), "requestId": id.to_string(),
                 "sent": children::sent_json(sent, states), "dryRun": env.global.dry_run,
             });
             if let Some(reservations) = reservations {

@@ -5,7 +5,7 @@ use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 
 use super::{Group, parked};
-use crate::command::entity::purge::entities;
+use crate::command::entity::bulk::entities;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;

@@ -1,32 +1,26 @@
 //! Indexes: which there are, whether their entries are right, and making them so; finding entities by them.
 mod create;
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
 use clap::Subcommand;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
 use crate::command::schema;
 use crate::command::service::drop;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
+use crate::job;
 use crate::link::{Amount, Cluster, marked};
 use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text;
 use crate::render::text::{now_ms, timestamp};
 use crate::{exit, journal};
-use isx_client::{Client, ClientError, IndexLag, ListQuery};
+use isx_client::{Client, ClientError, IndexLag};
 use isx_protocol::ask;
 use isx_protocol::error::Code;
 use isx_protocol::id::{ClusterId, RequestId};
-use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Condition, ListItem, Write};
-use isx_protocol::schema::document::Document;
-use isx_protocol::schema::rebuild::Renewal;
-use isx_protocol::schema::{Field, included, index};
+use isx_protocol::job::{Verdict, Work};
+use isx_protocol::schema::index;
 
 /// Verbs on indexes.
 #[derive(Debug, Clone, Subcommand)]
@@ -218,16 +212,7 @@ enum Wish {
     Drop,
 }
 
-/// What is wrong with one entity's place in an index.
-enum Fault {
-    /// It has no entry.
-    Missing(String),
-    /// This entry is not its own.
-    Stale(String, String),
-}
-
 /// What a comparison has found.
-#[derive(Default)]
 struct Tally {
     entities: u64,
     rows: u64,
@@ -236,21 +221,8 @@ struct Tally {
     on_the_way: u64,
     mended: u64,
     examples: Vec<String>,
-    /// The last entity that was looked at; what lies before it is done.
-    at: String,
     /// Whether the directory counts the index as built afterwards. Only a rebuild sets it.
     is_built: bool,
-}
-
-/// Shared by the look-ups that run together.
-struct Work {
-    client: Client,
-    service: String,
-    name: String,
-    /// The field, where the schema has an index over it.
-    field: Option<Field>,
-    limit: Duration,
-    mends: bool,
 }
 
 async fn compare(env: &Environment, name: &str, from: String, wish: Wish, dry_run: bool) -> Ended {
@@ -292,38 +264,12 @@ async fn compare_with(
         }
         env.consent(&format!("all entries of {name} go"))?;
     }
-    let work = Arc::new(Work {
-        client: client.clone(),
-        service: service.to_owned(),
-        name: name.to_owned(),
-        field: wanted,
-        limit: env.global.timeout,
-        mends: wish != Wish::Verify && !dry_run,
-    });
+    let mends = wish != Wish::Verify && !dry_run;
     let is_whole = wish == Wish::Rebuild && from.is_empty() && !dry_run;
     if is_whole {
         schema::all_judge_by_it(client, service, env.global.timeout).await?;
     }
-    let bar = env.progress(None, "{spinner} {pos} looked at, {elapsed}");
-    let mut tally = Tally::default();
-    let done = tokio::select! {
-        done = walk(&work, &from, &mut tally, &bar) => done,
-        _ = tokio::signal::ctrl_c() => Err(CtlError::new(exit::INTERRUPTED, "interrupted")),
-    };
-    bar.finish_and_clear();
-    if let Err(mut error) = done {
-        error.causes.push(format!(
-            "{} entities and {} entries were looked at, {} mended",
-            tally.entities, tally.rows, tally.mended
-        ));
-        return Err(match (wish, tally.at.is_empty()) {
-            (Wish::Verify | Wish::Rebuild, false) => error.next(env.again(&["--from="], &["--from", &tally.at])),
-            _ => error.next(format!(
-                "{}   what is right already is only looked at",
-                env.again(&[], &[])
-            )),
-        });
-    }
+    let mut tally = walk(env, client, name, from, mends).await?;
     if is_whole && tally.mended + tally.on_the_way == 0 {
         schema::note_built(client, name).await?;
         tally.is_built = true;
@@ -346,37 +292,23 @@ async fn compare_with(
             drop::until_dropped(client, known, env.global.timeout).await?;
         }
     }
-    report(env, &work, &tally, wish, dry_run)
+    report(env, (client, name), &tally, wish, dry_run)
 }
 
-/// Has the deleted entities of `service` retract the entries that an index still holds, and returns how many it found.
-pub(crate) async fn clear(env: &Environment, client: &Client, service: &str, name: &str) -> Result<u64, CtlError> {
-    let work = Arc::new(Work {
-        client: client.clone(),
-        service: service.to_owned(),
-        name: name.to_owned(),
-        field: None,
-        limit: env.global.timeout,
-        mends: true,
-    });
-    let (bar, mut tally) = (
-        env.progress(None, "{spinner} {pos} entries, {elapsed}"),
-        Tally::default(),
-    );
-    let done = walk(&work, "", &mut tally, &bar).await;
-    bar.finish_and_clear();
-    done.map(|()| tally.rows)
+/// Has the deleted entities of a service retract the entries that its index still holds, and returns how many it found.
+pub(crate) async fn clear(env: &Environment, client: &Client, name: &str) -> Result<u64, CtlError> {
+    Ok(walk(env, client, name, String::new(), true).await?.rows)
 }
 
-fn report(env: &Environment, work: &Work, tally: &Tally, wish: Wish, dry_run: bool) -> Ended {
+fn report(env: &Environment, (client, name): (&Client, &str), tally: &Tally, wish: Wish, dry_run: bool) -> Ended {
     let faults = tally.missing + tally.stale;
-    let name = &work.name;
+    let mends = wish != Wish::Verify && !dry_run;
     if wish == Wish::Verify {
         let how = match faults {
             0 => "right".to_owned(),
             _ => format!("{} missing, {} stale", tally.missing, tally.stale),
         };
-        note_verify(work.client.cluster(), name, &how);
+        note_verify(client.cluster(), name, &how);
     }
     let code = if faults > tally.mended { exit::REFUSED } else { exit::OK };
     let code = if dry_run { exit::OK } else { code };
@@ -389,7 +321,7 @@ fn report(env: &Environment, work: &Work, tally: &Tally, wish: Wish, dry_run: bo
         let mut document = json!({
             "schema": format!("isx.index.{verb}/1"), "index": name, "entities": tally.entities, "rows": tally.rows,
             "missing": tally.missing, "stale": tally.stale, "onTheWay": tally.on_the_way, "mended": tally.mended,
-            "dropped": wish == Wish::Drop && work.mends && tally.rows == 0 && tally.on_the_way == 0,
+            "dropped": wish == Wish::Drop && mends && tally.rows == 0 && tally.on_the_way == 0,
             "dryRun": dry_run, "examples": tally.examples,
         });
         if wish == Wish::Rebuild {
@@ -402,7 +334,7 @@ fn report(env: &Environment, work: &Work, tally: &Tally, wish: Wish, dry_run: bo
         Wish::Drop => format!("{name}   {} entries", tally.rows),
         _ => format!("{name}   {} entities, {} entries", tally.entities, tally.rows),
     };
-    text += &match (wish, work.mends) {
+    text += &match (wish, mends) {
         (Wish::Drop, true) if tally.rows == 0 && tally.on_the_way == 0 => "; dropped\n".to_owned(),
         (Wish::Drop, true) => format!(", {} are taken back\n", tally.mended),
         (Wish::Rebuild, true) => {
@@ -437,236 +369,59 @@ fn report(env: &Environment, work: &Work, tally: &Tally, wish: Wish, dry_run: bo
     Ok(code)
 }
 
-/// Goes over the entities, then over the entries.
-async fn walk(work: &Arc<Work>, from: &str, tally: &mut Tally, bar: &crate::screen::Progress) -> Result<(), CtlError> {
-    let page = |service: &str, documents: bool, resume: Option<String>| ListQuery {
-        service: service.to_owned(),
-        limit: PAGE,
-        documents,
-        resume,
-        ..ListQuery::default()
+/// Compares the entities, and then the entries. The cluster does that as a job, unless this is a dry run or the user may only read.
+async fn walk(env: &Environment, client: &Client, name: &str, from: String, mends: bool) -> Result<Tally, CtlError> {
+    let work = Work::Index {
+        name: name.to_owned(),
+        from,
+        mends,
     };
-    let mut resume = Some(ListQuery::resume_at(&work.service, from));
-    while work.field.is_some() {
-        let page = work.client.list(&page(&work.service, true, resume.take())).await?;
-        look(work, &page.items, true, tally).await?;
-        tally.entities += page.items.len() as u64;
-        bar.inc(page.items.len() as u64);
-        if let Some(last) = page.items.last() {
-            tally.at.clone_from(&last.key);
-        }
-        resume = page.next;
-        if resume.is_none() {
-            break;
-        }
-    }
-    let mut resume = None;
-    loop {
-        let page = work.client.list(&page(&work.name, false, resume.take())).await?;
-        look(work, &page.items, false, tally).await?;
-        tally.rows += page.items.len() as u64;
-        bar.inc(page.items.len() as u64);
-        resume = page.next;
-        if resume.is_none() {
-            return Ok(());
-        }
-    }
-}
-
-/// Looks at entities, or at entries, many at once.
-async fn look(work: &Arc<Work>, items: &[ListItem], are_entities: bool, tally: &mut Tally) -> Result<(), CtlError> {
-    let mut items = items.iter();
-    let mut under_way: JoinSet<Result<Seen, CtlError>> = JoinSet::new();
-    loop {
-        while under_way.len() < AT_ONCE
-            && let Some(item) = items.next()
+    let started = match env.only_tries() {
+        true => None,
+        false => match client
+            .request(ask::start_job(work.clone(), 0, 0, RequestId::random()))
+            .await
         {
-            let (work, item) = (work.clone(), item.clone());
-            under_way.spawn(async move {
-                match are_entities {
-                    true => work.entity(item).await,
-                    false => work.entry(item).await,
-                }
-            });
-        }
-        let Some(joined) = under_way.join_next().await else {
-            return Ok(());
-        };
-        let seen = joined.map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error))??;
-        match seen {
-            Seen::Right => {}
-            Seen::OnTheWay => tally.on_the_way += 1,
-            Seen::Wrong(fault, is_mended) => {
-                let text = match fault {
-                    Fault::Missing(key) => {
-                        tally.missing += 1;
-                        format!("missing  {}/{key}", work.service)
-                    }
-                    Fault::Stale(entry, key) => {
-                        tally.stale += 1;
-                        format!("stale    {}/{key} under `{entry}`", work.service)
-                    }
-                };
-                tally.mended += u64::from(is_mended);
-                if tally.examples.len() < EXAMPLES {
-                    tally.examples.push(text);
-                }
+            Err(ClientError::Refused(error))
+                if !mends && matches!(error.code, Code::Forbidden | Code::ProtocolVersion) =>
+            {
+                None
             }
+            other => Some(other?),
+        },
+    };
+    let (found, listed) = match started {
+        Some(job) => job::finish(env, client, job.id)
+            .await
+            .map(|(job, listed)| (job.tally, listed))?,
+        None => {
+            let report = job::try_plan(env, client, &client.request(ask::plan_job(work)).await?).await?;
+            (report.tally, report.listed)
         }
-    }
+    };
+    let [missing, stale, on_the_way] =
+        [Verdict::Missing, Verdict::Stale, Verdict::OnTheWay].map(|wanted| found.count(|verdict| verdict == wanted));
+    let examples = Vec::from_iter(
+        listed
+            .iter()
+            .take(EXAMPLES)
+            .map(|listed| format!("{:9}{}", listed.verdict.name(), listed.entity)),
+    );
+    let mended = if mends { missing + stale } else { 0 };
+    Ok(Tally {
+        entities: found.scanned,
+        rows: found.entries,
+        missing,
+        stale,
+        on_the_way,
+        mended,
+        examples,
+        is_built: false,
+    })
 }
-
-enum Seen {
-    Right,
-    OnTheWay,
-    Wrong(Fault, bool),
-}
-
-impl Work {
-    fn entries_of(&self, key: &str, document: &[u8]) -> Vec<String> {
-        let (Ok(document), Some(field)) = (Document::parse(document), &self.field) else {
-            return Vec::new();
-        };
-        let values = field.entry_values(&document);
-        values.iter().map(|value| index::entry_key(value, key)).collect()
-    }
-
-    /// Whether the entry exists, and holds these included fields.
-    async fn has(&self, entry: &str, fields: Option<&[u8]>) -> Result<bool, CtlError> {
-        let holds = |found: ListItem| included::decode_entry(&found.document).map(|held| held.fields) == fields;
-        Ok(self.read(entry).await?.is_some_and(holds))
-    }
-
-    /// It lists the entry, because a get does not return instants.
-    async fn read(&self, entry: &str) -> Result<Option<ListItem>, CtlError> {
-        let query = ListQuery {
-            service: self.name.clone(),
-            from: entry.to_owned(),
-            to: Some(format!("{entry} ")),
-            limit: 1,
-            documents: true,
-            ..ListQuery::default()
-        };
-        Ok(self.client.list(&query).await?.items.pop())
-    }
-
-    /// Whether an entity has its entries.
-    async fn entity(&self, item: ListItem) -> Result<Seen, CtlError> {
-        let (mut document, mut version) = (item.document, item.version);
-        for _ in 0..LOOKS_MAX {
-            let (mut seen, mut lacks_one) = (Seen::Right, false);
-            let fields = (self.field.as_ref()).and_then(|field| field.entry_fields(&Document::parse(&document).ok()?));
-            for entry in &self.entries_of(&item.key, &document) {
-                if lacks_one || self.has(entry, fields.as_deref()).await? {
-                    continue;
-                }
-                if self.is_on_the_way(&item.key, entry).await? {
-                    seen = Seen::OnTheWay;
-                } else {
-                    // Nothing is on its way. If it is still not there, and the entity was the same all the time, it is missing.
-                    lacks_one = !self.has(entry, fields.as_deref()).await?;
-                }
-            }
-            if !lacks_one {
-                return Ok(seen);
-            }
-            let Some(entity) = self.client.get(&self.service, &item.key).await? else {
-                return Ok(Seen::Right);
-            };
-            if entity.version == version {
-                let mended = self.mend(&item.key, Vec::new()).await?;
-                return Ok(Seen::Wrong(Fault::Missing(item.key), mended));
-            }
-            (document, version) = (entity.document, entity.version);
-        }
-        Ok(Seen::OnTheWay)
-    }
-
-    /// Whether an entry is its entity's.
-    async fn entry(&self, item: ListItem) -> Result<Seen, CtlError> {
-        let entry = item.key;
-        let Some(key) = index::entity_of(&entry).map(str::to_owned) else {
-            return Ok(Seen::Wrong(Fault::Stale(entry, String::new()), false));
-        };
-        let own = async || {
-            let entity = self.client.get(&self.service, &key).await?;
-            let own = entity.as_ref().map(|entity| self.entries_of(&key, &entity.document));
-            Ok::<_, ClientError>((own, entity.map(|entity| entity.version)))
-        };
-        for _ in 0..LOOKS_MAX {
-            let (wanted, version) = own().await?;
-            if wanted.as_ref().is_some_and(|wanted| wanted.contains(&entry)) {
-                return Ok(Seen::Right);
-            }
-            if self.is_on_the_way(&key, &entry).await? {
-                return Ok(Seen::OnTheWay);
-            }
-            if self.read(&entry).await?.is_none() {
-                return Ok(Seen::Right);
-            }
-            if own().await? == (wanted, version) {
-                let mended = self.mend(&key, vec![entry.clone()]).await?;
-                return Ok(Seen::Wrong(Fault::Stale(entry, key), mended));
-            }
-        }
-        Ok(Seen::OnTheWay)
-    }
-
-    async fn is_on_the_way(&self, key: &str, entry: &str) -> Result<bool, CtlError> {
-        let pair = ask::pair(&self.service, key, Position::new(&self.name, entry));
-        Ok(!self.client.request(pair).await?.outstanding.is_empty())
-    }
-
-    /// Has the entity send its entry anew, and take back what is not its own.
-    async fn mend(&self, key: &str, stale: Vec<String>) -> Result<bool, CtlError> {
-        if !self.mends {
-            return Ok(false);
-        }
-        let deadline = Instant::now() + self.limit;
-        loop {
-            let write = Write {
-                service: self.service.clone(),
-                key: key.to_owned(),
-                id: RequestId::random(),
-                condition: Condition::Always,
-                change: Change::Reindex {
-                    field: Renewal::Entries(index::parts(&self.name).map_or("", |(_, field)| field).to_owned()),
-                    indexed: self.field.is_some(),
-                    stale: stale.clone(),
-                },
-            };
-            match self.client.write(write).await {
-                Ok(_) => return Ok(true),
-                Err(ClientError::Refused(error)) if error.code == Code::SchemaBehind && Instant::now() < deadline => {
-                    tokio::time::sleep(AGAIN_AFTER).await;
-                }
-                // The outbox has as much in it as it may have: what is there goes first.
-                Err(ClientError::Refused(error))
-                    if matches!(error.code, Code::OutboxFull | Code::ShardOutboxFull) && Instant::now() < deadline =>
-                {
-                    tokio::time::sleep(AGAIN_AFTER).await;
-                }
-                // Whatever became of it: the same again has the same effect.
-                Err(ClientError::Unknown { .. }) if Instant::now() < deadline => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-}
-
-/// Entities or entries asked for at once.
-const PAGE: u32 = 1_000;
-
-/// Look-ups under way at once.
-const AT_ONCE: usize = 128;
-
-/// An entity that changes each time it is looked at has its messages on their way.
-const LOOKS_MAX: u32 = 5;
 
 /// Faults that are named.
 const EXAMPLES: usize = 10;
-
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// When each index was last verified from this account, and with what result: a line each, the last one counts.
 fn verified_file() -> std::path::PathBuf {

@@ -1,10 +1,9 @@
-//! Restores selected documents into a live cluster, as ordinary conditional writes.
+//! Restores selected documents into a live cluster. Each is put back by one conditional write, which runs no action.
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
-use tokio::sync::OnceCell;
 
 use isx_protocol::key::{KeyOrder, Position, check_service, even_hashes};
 use isx_protocol::schema::{ParentRelation, Schema, index};
@@ -14,10 +13,8 @@ use isx_state::backup::manifest::{Catalog, Manifest, Shard};
 use isx_state::backup::record::{Data, Entity};
 
 use super::Selection;
-use super::actions::{Actions, acted_on};
-use super::document::{Outcome, Restorer, Saved, Verdict};
+use super::document::{Restorer, Stored, Verdict};
 use super::parents::{Parents, cascades_to};
-use super::timers::TimerCounts;
 use crate::backup::{Link, Repository, invalid};
 use crate::command::backup::heading;
 use crate::environment::{Ended, Environment};
@@ -25,6 +22,7 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::timestamp;
 use crate::signals::run_until_stopped;
+use isx_protocol::reinstate::{Saved, Stage};
 
 const IN_FLIGHT: usize = 256;
 /// How many entities of each verdict a document lists, and how many a text does.
@@ -38,18 +36,22 @@ const VERDICTS: [(Verdict, &str, [&str; 2]); 8] = [
     (Verdict::Expired, "expired", ["past their time to live"; 2]),
     (Verdict::Reserved, "reserved", ["to be skipped", "skipped"]),
     (Verdict::Refused, "refused", ["that cannot be written", "not written"]),
-    (Verdict::Unsettled, "unsettled", ["whose actions need a check"; 2]),
+    (
+        Verdict::Unsettled,
+        "unsettled",
+        ["without the messages that waited for them in the backup"; 2],
+    ),
 ];
 
 #[derive(Default)]
 struct Report {
     /// The count, and the first entities with their details.
     verdicts: BTreeMap<Verdict, (u64, Vec<(String, String)>)>,
-    messages: usize,
-    timers: TimerCounts,
-    /// Entities that are written, and had waiting or parked messages in the backup.
-    inboxes: u64,
+    /// The pending timers of the written entities, and how many of those are overdue.
+    timers: (u64, u64),
     parents: Parents,
+    /// Whether the current service has children.
+    has_children: bool,
 }
 
 struct Job<'a> {
@@ -60,7 +62,7 @@ struct Job<'a> {
     manifest: &'a Manifest,
     selection: &'a Selection,
     services: Vec<&'a str>,
-    /// After a signal, the run finishes the entities that it has begun, because a child can need a second write.
+    /// After a signal, the run finishes the entities that it has begun.
     is_stopping: Cell<bool>,
 }
 
@@ -131,10 +133,7 @@ fn is_workflow(catalog: &Catalog, service: &str) -> bool {
 }
 
 /// Orders services so that parents come before their children, because a missing parent refuses a child's link.
-pub(crate) fn parents_first<'n, 's>(
-    mut left: Vec<&'n str>,
-    schema_of: impl Fn(&str) -> Option<&'s Schema>,
-) -> Vec<&'n str> {
+fn parents_first<'n, 's>(mut left: Vec<&'n str>, schema_of: impl Fn(&str) -> Option<&'s Schema>) -> Vec<&'n str> {
     let mut ordered = Vec::new();
     while !left.is_empty() {
         let waits = |name: &&str| {
@@ -249,39 +248,31 @@ impl Job<'_> {
         let (mut report, mut absent) = (Report::default(), self.selection.key.clone());
         let names = self.target.services.iter().map(|service| &service.name);
         let schemas = BTreeMap::from_iter(names.filter_map(|name| Some((name.clone(), schema_of(self.target, name)?))));
-        let actions = Actions {
-            client: &self.link.client,
-            schemas: &schemas,
-            is_patient: &Cell::new(true),
-            clock_ahead_ms: &OnceCell::new(),
-        };
+
         for shard in shards {
             let service = self.selection.target.as_deref().unwrap_or(shard.range.service());
             let schema = schemas.get(service);
             let pools = schema.map_or(&[][..], |schema| &schema.pools);
-            let cascades = |relation: &&ParentRelation| {
+            let cascades = |relation: &ParentRelation| {
                 (schemas.get(&relation.service)).is_some_and(|parent| cascades_to(parent).any(|child| child == service))
             };
-            report.parents.cascading = schema
-                .iter()
-                .flat_map(|schema| &schema.parents)
-                .filter(cascades)
-                .cloned()
-                .collect();
+            report.parents.relations = Vec::from_iter(
+                schema
+                    .iter()
+                    .flat_map(|schema| &schema.parents)
+                    .map(|relation| (relation.clone(), cascades(relation))),
+            );
+            report.has_children = schema.is_some_and(|schema| !schema.children.is_empty());
             let restorer = Restorer {
                 link: self.link,
                 service,
                 exists: !is_plan || has(self.target, service),
-                schema,
-                actions,
-                acts_on_children: schema
-                    .is_some_and(|schema| acted_on(schema).any(|child| self.services.contains(&child))),
-                cut_ms: self.manifest.cut_ms,
-                restores_timers: service == shard.range.service(),
+                is_copy: service != shard.range.service(),
+                is_plain_copy: service != shard.range.service() && schema.is_none(),
                 only_missing: self.selection.only_missing,
                 is_plan,
             };
-            let (mut chunks, mut batch) = (self.repository.records(shard), Vec::<Saved>::new());
+            let (mut chunks, mut batch) = (self.repository.records(shard), Vec::<Stored>::new());
             // A shard's outboxes come before its entities.
             let mut with_own_messages = BTreeSet::new();
             while let Some(records) = chunks.try_next().await? {
@@ -295,26 +286,36 @@ impl Job<'_> {
                             Data::Entity(Entity {
                                 document: Some(document),
                                 expires,
+                                version,
+                                updated_ms,
                                 ..
                             }),
                             _,
                         ) => {
                             absent.retain(|key| *key != record.key);
-                            batch.push(Saved {
+                            let (expires_ms, is_forced) =
+                                (expires.map(|expires| expires.wall_ms), self.selection.force);
+                            batch.push(Stored {
                                 had_inbox: with_own_messages.remove(&record.key),
                                 key: record.key,
-                                document,
-                                expires_ms: expires.map(|expires| expires.wall_ms),
-                                spent: Vec::new(),
-                                timers: Vec::new(),
+                                state: Saved {
+                                    document,
+                                    expires_ms,
+                                    version,
+                                    updated_ms,
+                                    extras: Default::default(),
+                                    is_forced,
+                                },
                             });
                         }
                         (Data::Pool { resource, sums }, Some(saved))
                             if sums.confirmed > 0 && pools.iter().any(|pool| pool.field == resource) =>
                         {
-                            saved.spent.push((resource, sums.confirmed));
+                            saved.state.extras.confirmed.push((resource, sums.confirmed));
                         }
-                        (Data::NamedTimers(timers), Some(saved)) => saved.timers = timers,
+                        (Data::NamedTimers(timers), Some(saved)) => {
+                            saved.state.extras.timers = timers.into_iter().map(Into::into).collect()
+                        }
                         (Data::InboxMessage { .. }, Some(saved)) => saved.had_inbox = true,
                         (Data::Parked { to, .. } | Data::Message { to, .. }, saved)
                             if to.parts() == (shard.range.service(), Some(&record.key)) =>
@@ -344,6 +345,13 @@ impl Job<'_> {
                     self.services.join(" or ")
                 ),
             )),
+            None if report.verdicts.is_empty() => Err(CtlError::new(
+                exit::NOT_FOUND,
+                format!(
+                    "backup {} has no such entities; `--backup ID` chooses an older one",
+                    self.manifest.id
+                ),
+            )),
             None => Ok(report),
         }
     }
@@ -353,13 +361,10 @@ impl Report {
     async fn add_all(
         &mut self,
         restorer: Restorer<'_>,
-        batch: &[Saved],
+        batch: &[Stored],
         is_stopping: &Cell<bool>,
     ) -> Result<(), CtlError> {
-        let plans_parents = restorer.is_plan
-            && restorer
-                .schema
-                .is_some_and(|schema| cascades_to(schema).next().is_some());
+        let plans_parents = restorer.is_plan && self.has_children;
         let mut planned = Vec::new();
         let parents = std::mem::take(&mut self.parents);
         let mut outcomes = stream::iter(batch.iter().take_while(|_| !is_stopping.get()))
@@ -367,21 +372,28 @@ impl Report {
             .buffered(IN_FLIGHT)
             .zip(stream::iter(batch));
         while let Some((outcome, saved)) = outcomes.next().await {
-            let Outcome {
-                verdict,
-                detail,
-                messages,
-                timers,
-                unsettled,
-            } = outcome?;
-            let entity = format!("{}/{}", restorer.service, saved.key);
-            if let Some(why) = unsettled {
-                self.add(Verdict::Unsettled, entity.clone(), why);
+            let ((verdict, detail), entity) = (outcome?, format!("{}/{}", restorer.service, saved.key));
+            if verdict <= Verdict::Changed && !restorer.is_copy {
+                if saved.had_inbox {
+                    self.add(
+                        Verdict::Unsettled,
+                        entity.clone(),
+                        "they may have been handled or refused since; send them again if not".to_owned(),
+                    );
+                }
+                for timer in saved
+                    .state
+                    .extras
+                    .timers
+                    .iter()
+                    .filter(|timer| timer.stage != Stage::Fired)
+                {
+                    self.timers.0 += 1;
+                    self.timers.1 +=
+                        u64::from(matches!(timer.stage, Stage::Due(due_ms) if due_ms <= crate::render::text::now_ms()));
+                }
             }
             self.add(verdict, entity, detail);
-            self.messages += messages;
-            self.timers.add(timers);
-            self.inboxes += u64::from(saved.had_inbox && [Verdict::Missing, Verdict::Changed].contains(&verdict));
             if plans_parents && verdict == Verdict::Missing {
                 planned.push(Position::new(restorer.service, &saved.key));
             }
@@ -423,21 +435,12 @@ impl Report {
                 text += "\n";
             }
         }
-        text += &self.timers.text(tense);
-        if self.inboxes > 0 {
+        if let (pending @ 1.., overdue) = self.timers {
             text += &format!(
-                "inboxes   {} not restored: messages were waiting or parked in the backup, and may have been handled or refused since\n",
-                self.inboxes
+                "timers    {pending} pending in the backup, {overdue} of them overdue; one that has fired since stays fired\n"
             );
         }
-        match self.messages {
-            0 if text.is_empty() => "the backup has no such entities; `--backup ID` chooses an older one\n".to_owned(),
-            0 => text,
-            count => format!(
-                "{text}messages  {count} {} by these writes\n",
-                ["to be sent", "sent"][tense]
-            ),
-        }
+        text
     }
 
     fn json(&self, manifest: &Manifest, is_restored: bool) -> Value {
@@ -449,11 +452,8 @@ impl Report {
         }
         json!({
             "schema": "isx.restore.documents/1", "backup": manifest.id, "time": timestamp(manifest.cut_ms), "restored": is_restored,
-            "counts": counts, "messages": self.messages, "inboxesLeftOut": self.inboxes, "items": items,
-            "timers": {
-                "restored": timers.restored, "overdue": timers.overdue, "cancelled": timers.cancelled,
-                "repeated": timers.repeated, "leftOut": timers.displaced,
-            },
+            "counts": counts, "messages": 0, "inboxesLeftOut": self.count(Verdict::Unsettled), "items": items,
+            "timers": {"restored": timers.0, "overdue": timers.1, "cancelled": 0, "repeated": 0, "leftOut": 0},
         })
     }
 }

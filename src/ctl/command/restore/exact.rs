@@ -161,7 +161,7 @@ fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String
     notes.extend(replica_notes(link, manifest));
     let age = span(target.wall_ms.saturating_sub(manifest.cut_ms));
     notes.push(format!(
-        "expiries and reservations end later by at least the backup's age, now {age}"
+        "reservations and delayed timers end later by at least the backup's age, now {age}"
     ));
     notes
 }

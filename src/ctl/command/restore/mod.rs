@@ -1,13 +1,10 @@
 //! `isxctl restore`: a whole backup into an empty cluster, or documents into a live one.
-pub(super) mod actions;
 pub(super) mod document;
 pub(super) mod documents;
 pub(super) mod exact;
 mod parents;
 pub(super) mod remaining;
 pub(super) mod source;
-mod timer_copies;
-pub(super) mod timers;
 
 use crate::exit;
 use clap::{Args, Subcommand};
@@ -60,6 +57,9 @@ struct Selection {
     /// Restore only entities that do not exist now; without --service, in all services
     #[arg(long)]
     only_missing: bool,
+    /// Also restore entities that have exchanged messages or reserved since the backup; those effects stay
+    #[arg(long)]
+    force: bool,
     /// Write into this service instead, and create it if necessary
     #[arg(long = "as", value_name = "SERVICE", requires = "service")]
     target: Option<String>,

@@ -1,35 +1,45 @@
-//! Keeps a restore from linking a child to a deleted parent whose cascade would then delete it.
+//! Keeps a restore from linking a child to a deleted parent.
 use std::collections::HashSet;
 
-use isx_client::{Client, ClientError};
-use isx_protocol::key::Position;
-use isx_protocol::schema::{Document, OnDelete, ParentRelation, Schema};
+use bytes::Bytes;
 
 use crate::link::is_deleted;
+use isx_client::{Client, ClientError};
+use isx_protocol::key::Position;
+use isx_protocol::schema::{Document, ParentRelation};
+use isx_protocol::schema::{OnDelete, Schema};
 
 #[derive(Default)]
 pub(super) struct Parents {
-    /// The current service's relations to parents that delete their children.
-    pub(super) cascading: Vec<ParentRelation>,
+    /// The current service's relations to parents, and whether each parent deletes its children.
+    pub(super) relations: Vec<(ParentRelation, bool)>,
     /// Parents that a plan would have created by now.
     pub(super) planned: HashSet<Position>,
 }
 
 impl Parents {
-    /// The name of a deleted parent that a child's document refers to.
-    pub(super) async fn deleted(&self, client: &Client, document: &[u8]) -> Result<Option<String>, ClientError> {
-        for ParentRelation { field, service } in &self.cascading {
-            let key = Document::parse(document)
-                .ok()
-                .and_then(|child| Some(child.text(field)?.into_owned()));
-            if let Some(key) = key
+    /// Detaches a child from its deleted parents, as their deletes did. The error names one that would have deleted it.
+    pub(super) async fn leave_deleted(
+        &self,
+        client: &Client,
+        document: &mut Bytes,
+    ) -> Result<Result<(), String>, ClientError> {
+        for (ParentRelation { field, service }, cascades) in &self.relations {
+            let Ok(mut child) = Document::parse(document) else {
+                break;
+            };
+            if let Some(key) = child.text(field).map(String::from)
                 && !self.planned.contains(&Position::new(service, &key))
                 && is_deleted(client, service, &key).await?
             {
-                return Ok(Some(format!("{service}/{key}")));
+                if *cascades {
+                    return Ok(Err(format!("{service}/{key}")));
+                }
+                child.remove(field);
+                *document = child.encode();
             }
         }
-        Ok(None)
+        Ok(Ok(()))
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::command::activity::{ledger, list};
-use crate::command::entity::purge::{Selection, entities};
+use crate::command::entity::bulk::{Selection, entities};
 use crate::command::schema::records;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
@@ -79,8 +79,7 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
         service: name,
         prefix: "",
     };
-    selection.check_direct_writes().await?;
-    let mut count = selection.count(env, false).await?.entities;
+    let mut count = selection.count().await?;
     let messages = match selection.count_inbox_messages().await? {
         0 => String::new(),
         messages => format!(" and {} in their inboxes", counted(messages, "message")),
@@ -193,7 +192,7 @@ async fn drop_emptied(
     let indexes: Vec<&ServiceInfo> = indexes_of(map, name).collect();
     // A delete leaves its entries in an index that the schema no longer declares.
     for index in &indexes {
-        if crate::command::index::clear(env, client, name, &index.name).await? > 0 {
+        if crate::command::index::clear(env, client, &index.name).await? > 0 {
             until_drained(client, name, limit).await?;
         }
     }

@@ -65,7 +65,7 @@ async fn send(
 
 pub(super) async fn start(env: &Environment, client: &Client, run: &Run, input: &str) -> Ended {
     let data = message_data(&[("input", input)]);
-    let reply = send(env, client, run, (START, data), RequestId::random()).await?;
+    let reply = send(env, client, run, (START, data), RequestId::fresh()).await?;
     let (is_new, dry_run) = (reply["started"] == true, env.global.dry_run);
     let document = json!({
         "schema": "isx.workflow.start/1", "workflow": run.workflow, "key": run.key, "started": is_new, "dryRun": dry_run,
@@ -86,7 +86,7 @@ pub(super) async fn signal(
     id: Option<RequestId>,
 ) -> Ended {
     let data = message_data(&[("name", &Raw::text(name).0), ("value", value)]);
-    let (id, dry_run) = (id.unwrap_or_else(RequestId::random), env.global.dry_run);
+    let (id, dry_run) = (id.unwrap_or_else(RequestId::fresh), env.global.dry_run);
     let is_early = send(env, client, run, (SIGNAL, data), id).await?["started"] == false;
     let document = json!({
         "schema": "isx.workflow.signal/1", "workflow": run.workflow, "key": run.key, "signal": name, "started": !is_early,
@@ -123,13 +123,13 @@ pub(super) async fn cancel(
         false => Ok(reply["repeated"] == true),
     };
     if env.only_tries() && !env.global.dry_run {
-        check(send(env, client, run, (CANCEL, data.clone()), RequestId::random()).await?)?;
+        check(send(env, client, run, (CANCEL, data.clone()), RequestId::fresh()).await?)?;
     }
     match force {
         true => env.consent(&format!("end {} without its compensations", run.name()))?,
         false => env.agreed(),
     }
-    let is_repeated = check(send(env, client, run, (CANCEL, data), RequestId::random()).await?)?;
+    let is_repeated = check(send(env, client, run, (CANCEL, data), RequestId::fresh()).await?)?;
     let dry_run = env.global.dry_run;
     let document = json!({
         "schema": "isx.workflow.cancel/1", "workflow": run.workflow, "key": run.key, "force": force, "dryRun": dry_run,

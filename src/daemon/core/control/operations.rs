@@ -79,7 +79,7 @@ impl Control {
         self.let_conduct(group, Conductor::hurry_merges, state, effects)
     }
 
-    /// Continues rebuilds after an empty page, so that many small shards do not take a round each. Returns whether it asked anything.
+    /// Continues rebuilds and jobs after an answer, so that their pages do not take a round each. Returns whether it asked anything.
     pub(crate) fn hurry_rebuilds(
         &mut self,
         group: &mut ShardGroup,
@@ -87,13 +87,14 @@ impl Control {
         effects: &mut Effects,
     ) -> bool {
         self.collect_answers(group);
-        let is_due = self.conductor.take_empty_page() && group.shards.lead_directory();
+        let is_due =
+            (self.conductor.take_page_answer() || self.conductor.awaits_job_record()) && group.shards.lead_directory();
         let Some(directory) = group.cluster.directory.as_ref().filter(|_| is_due) else {
             return false;
         };
         self.conductor
             .take_answers(group.clock.now, &mut group.cluster.map, directory);
-        self.let_conduct(group, Conductor::tend_rebuilds, state, effects)
+        self.let_conduct(group, Conductor::tend_pages, state, effects)
     }
 
     /// Gives the conductor the answers to its requests.

@@ -184,12 +184,13 @@ impl ShardGroup {
                     first,
                     revision_offset,
                     records,
+                    age_ms,
                 },
                 _,
             ) => {
                 self.admit_records(shard, records.len())?;
                 let replica = self.shards.replicas.get(&shard).ok_or_else(not_leader)?;
-                let rows = load::rows(replica, *first, *revision_offset, records)
+                let rows = load::rows(replica, *first, (*revision_offset, *age_ms), records)
                     .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
                 Command::Load { first: *first, rows }
             }

@@ -50,6 +50,7 @@ fn adds_data(change: &Change) -> bool {
         | Change::PutUntil { .. }
         | Change::Post(_)
         | Change::Patch(_)
+        | Change::Reinstate(_)
         | Change::Send { .. } => true,
         Change::Commit(commit) => !commit.deletes() && !commit.parts().iter().all(adds_nothing),
         Change::Inbox(write) => match &**write {

@@ -12,12 +12,15 @@ use crate::replica::{Read, not_leader};
 use crate::shares::Held;
 use crate::turn::turn;
 use crate::waiting::Waiting;
+use isx_protocol::activity::ActivityAction;
 use isx_protocol::backup::NodeStep;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inbox::{self, InboxResponse, InboxWrite};
+use isx_protocol::job::Edit;
+use isx_protocol::job::{Batch, JobRequest, Work};
 use isx_protocol::key::Position;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
@@ -52,7 +55,7 @@ impl ShardGroup {
             && hops == 0
             && principal.role >= Role::Writer
         {
-            admit::standardize_schedules(write);
+            admit::standardize_schedules(&mut write.change);
         }
         if let Request::Write {
             write, dry_run: false, ..
@@ -60,6 +63,11 @@ impl ShardGroup {
             && hops == 0
         {
             self.prepare_write(write, &principal);
+        }
+        if let Request::Job(job) = &mut request
+            && hops == 0
+        {
+            prepare_job(job, &principal);
         }
         self.requests
             .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
@@ -313,8 +321,9 @@ impl ShardGroup {
             // The conductor lists a standby's keys to find where to split.
             let finds_split =
                 principal.role == Role::Node && replica.is_standby() && matches!(request, Request::List { .. });
-            let mut restoring =
-                freeze::closed(&replica.shard).filter(|_| request.call().kind != Kind::Shard && !finds_split);
+            let mut restoring = freeze::closed(&replica.shard).filter(|_| {
+                request.call().kind != Kind::Shard && !finds_split || matches!(request, Request::JobBatch(_))
+            });
             if let Some(error) = restoring.as_mut().filter(|_| replica.is_standby()) {
                 error.text = "this cluster is a standby, and serves nothing until it is promoted".to_owned();
             }
@@ -358,6 +367,7 @@ impl ShardGroup {
                 Ok(command) => self.shards.propose(shard, Command::History(command), waiting),
                 Err(error) => self.reply(waiting, Response::Error(error), None, None, effects),
             },
+            Request::JobBatch(batch) if !batch.is_dry_run => self.batch_here(shard, waiting, batch, effects),
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
             Request::BackupShard { .. } => {
                 if let Some(result) = self.backup_step(shard, waiting, request, effects).transpose() {
@@ -542,9 +552,55 @@ impl ShardGroup {
         self.touch(shard);
     }
 
+    /// Proposes a job's batch, unless the leader would refuse such writes from a client.
+    fn batch_here(&mut self, shard: ShardId, waiting: Waiting, batch: Box<Batch>, effects: &mut Effects) {
+        let refusal = self
+            .shards
+            .replicas
+            .get(&shard)
+            .and_then(|replica| self.takes_no(&batch.sample(), replica));
+        let is_full = self.checkpoint.is_full(self.config.memory);
+        if let Some(error) = refusal.or_else(|| {
+            is_full.then(|| {
+                WireError::new(
+                    Code::Busy,
+                    format!("{shard} has as much to write as it may keep in memory"),
+                )
+            })
+        }) {
+            return self.reply(waiting, Response::Error(error), None, None, effects);
+        }
+        self.propose_history_setting(shard);
+        self.shards.propose(shard, Command::Job(batch), waiting);
+    }
+
     /// Why this leader takes no such write at the moment, whatever the entity says.
     pub(super) fn takes_no(&self, write: &Write, replica: &Replica) -> Option<WireError> {
         let (messages, disks, peers) = (&self.messages, &self.cluster.disks, &self.cluster.peers);
+        // A node of the previous release could not decode it.
+        let is_new = matches!(
+            write.change,
+            Change::Reinstate(_)
+                | Change::Activity {
+                    action: ActivityAction::SkipApplied { .. },
+                    ..
+                }
+        );
+        if is_new && !replica.apply_level().runs_jobs() {
+            return Some(isx_protocol::level::not_finalized("this write"));
+        }
         intake::takes_no(write, replica, messages, disks, peers, self.clock.now).or_else(|| self.quota_refusal(write))
+    }
+}
+
+fn prepare_job(request: &mut JobRequest, principal: &Principal) {
+    match request {
+        JobRequest::Control { is_admin, .. } => *is_admin = principal.role == Role::Admin,
+        JobRequest::Plan(Work::Change(_, Edit::Commit(commit)))
+        | JobRequest::Start {
+            work: Work::Change(_, Edit::Commit(commit)),
+            ..
+        } if principal.role >= Role::Writer => admit::standardize_timers(commit),
+        _ => {}
     }
 }

@@ -214,6 +214,7 @@ impl Replica {
             clients: &self.clients,
             deleted_before_ms,
             has_history: self.retained().is_some(),
+            retry_window_ms: self.retry_window_ms(),
         };
         let mut rows = pass.nominate(&self.shard.range.end.0, &criteria, state)?;
         if self.history_bytes() > 0 {

@@ -2,8 +2,8 @@
 //! nothing that they are to remember is forgotten.
 use super::*;
 use isx_protocol::error::{Knowledge, REQUEST_MEMORY};
+use isx_protocol::schema::RETRY_WINDOW_MS;
 use isx_protocol::shard_map::ShardDescriptor;
-use isx_state::limits::REQUEST_DEDUP;
 
 const MONTH: Span = Span::secs(30 * 86_400);
 
@@ -170,7 +170,7 @@ fn request_ids_are_remembered_over_merges_of_clocks_far_apart() {
         cluster.passes("p", Span::secs(90));
         cluster.merge("p", "x", 4_000);
         // The nodes sleep; the merged shard's leader books that.
-        cluster.now = cluster.now + Span::millis(REQUEST_DEDUP.as_millis() - 100_000);
+        cluster.now = cluster.now + Span::millis(RETRY_WINDOW_MS - 100_000);
         cluster.run(40);
         for (n, key) in KEYS.iter().enumerate() {
             match cluster.put(1, n as u128 + 1, key) {
@@ -179,7 +179,7 @@ fn request_ids_are_remembered_over_merges_of_clocks_far_apart() {
             }
         }
         // Twice the time: they may go.
-        cluster.now = cluster.now + Span::millis(2 * REQUEST_DEDUP.as_millis());
+        cluster.now = cluster.now + Span::millis(2 * RETRY_WINDOW_MS);
         cluster.run(40);
         for key in KEYS {
             assert!(matches!(cluster.put(1, 100, key), Response::Written(_)));
@@ -228,7 +228,7 @@ fn what_was_done_long_ago_is_not_denied() {
             let answer = cluster.ask(1, request.clone());
             assert!(matches!(answer, Response::Written(_)), "{answer:?}");
         }
-        cluster.now = cluster.now + Span::millis(2 * REQUEST_DEDUP.as_millis());
+        cluster.now = cluster.now + Span::millis(2 * RETRY_WINDOW_MS);
         cluster.run(40);
         if others_wrote {
             let created = RequestId(1).entity_key();

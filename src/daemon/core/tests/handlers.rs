@@ -7,6 +7,7 @@ use isx_protocol::key::RowKind;
 use isx_protocol::outcome::{self, Lookup, MessageState};
 use isx_protocol::schema::bundle::NewSchema;
 use isx_state::backup::record::Record;
+use isx_state::entity::timers::timer;
 use isx_state::knobs;
 use serde_json::{Value, json};
 
@@ -309,8 +310,11 @@ impl App {
 
     pub(super) fn rows_of(&self, kinds: &[RowKind]) -> usize {
         let rows = self.cluster.nodes[&NodeId(1)].1.0.keys().filter_map(split_row_key);
-        rows.filter(|(_, kind, _)| kinds.iter().any(|wanted| *wanted as u8 == *kind))
-            .count()
+        let is_request_sweep = |kind: u8, rest: &[u8]| kind == RowKind::Timer as u8 && *rest == *timer::of_requests();
+        rows.filter(|(_, kind, rest)| {
+            kinds.iter().any(|wanted| *wanted as u8 == *kind) && !is_request_sweep(*kind, rest)
+        })
+        .count()
     }
 
     /// Every row of an inbox or a timer comes back from its backup record.

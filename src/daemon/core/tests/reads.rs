@@ -12,6 +12,7 @@ use isx_protocol::codec;
 use isx_protocol::history::wire::{HistoryQuery, HistoryResponse, HistorySearch, ShardHistory};
 use isx_protocol::history::{At, EntryId, Revision};
 use isx_protocol::inbox::{self, InboxQuery, InboxResponse, Origin};
+use isx_protocol::job::{JobResponse, PassKind, Scan, Selected, Selector, Task};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, message_rest, row_key, work_key};
 use isx_protocol::request::{ChangeContent, ListContent};
 use isx_protocol::sample::names_of;
@@ -196,6 +197,7 @@ fn add_versions(entity: &Position, rows: &mut BTreeMap<Bytes, Bytes>) {
                 wall_ms: version,
             },
             event: Default::default(),
+            reversal: Default::default(),
             replaced: Some(Replaced {
                 place: version,
                 revision,
@@ -367,6 +369,29 @@ fn questions(name: &str) -> Vec<Request> {
             user: Some("nobody".into()),
             cascades: true,
         }))],
+        "JobScan" => {
+            let undo = Task::Undo(Selected {
+                selector: Selector::User("nobody".into()),
+                since_ms: 0,
+                until_ms: u64::MAX,
+                services: Vec::new(),
+            });
+            Vec::from(
+                [(Task::Count(Vec::new()), PassKind::Entities), (undo, PassKind::History)].map(|(task, kind)| {
+                    Request::JobScan(Box::new(Scan {
+                        task,
+                        kind,
+                        from: start.clone(),
+                        to: to.clone(),
+                        resume: Bytes::new(),
+                        prefix: String::new(),
+                        limit: LIST_ITEMS_MAX,
+                        started_ms: 0,
+                        sent_by_ms: 0,
+                    }))
+                }),
+            )
+        }
         "Versions" => vec![Request::Changes {
             content: ChangeContent::Versions,
             ranges: vec![Since {
@@ -399,6 +424,9 @@ fn next_of(request: &Request, response: &Response) -> Option<Request> {
             },
             Response::Listed { next, .. },
         ) => *to = next.clone()?,
+        (Request::JobScan(scan), Response::Job(answer)) if let JobResponse::Found(found) = &**answer => {
+            (scan.from, scan.resume) = found.next.clone()?
+        }
         (Request::Rebuild(step), Response::Rebuild { next, .. }) => step.cursor.row = next.clone()?,
         (Request::List { from, .. }, Response::Listed { next, .. }) => {
             let next = next.clone()?;

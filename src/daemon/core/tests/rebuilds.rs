@@ -242,6 +242,7 @@ fn a_build_continues_through_a_split_a_merge_and_new_leaders() {
             .clone()
     };
     cluster.wait_for(|cluster| checkpoint(cluster).pass == Pass::Resend && checkpoint(cluster).row.ends_with(b"k140"));
+    cluster.run(8);
     assert_eq!(cluster.entries("campaign.by-v").len(), 40);
 
     for shard in [DIRECTORY_SHARD, last] {

@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 struct Service {
     cluster: Cluster,
     requests: u128,
+    /// The id that a library has made for each request.
+    ids: BTreeMap<u128, RequestId>,
 }
 
 impl Service {
@@ -35,7 +37,11 @@ impl Service {
             Response::Asked
         );
         cluster.run(40);
-        Self { cluster, requests: 0 }
+        Self {
+            cluster,
+            requests: 0,
+            ids: BTreeMap::new(),
+        }
     }
 
     #[track_caller]
@@ -45,7 +51,10 @@ impl Service {
         let write = Write {
             service: "campaign".into(),
             key: key.into(),
-            id: RequestId(self.requests << 8),
+            id: *self
+                .ids
+                .entry(self.requests)
+                .or_insert(RequestId::timed(self.cluster.clock().wall_ms, self.requests as u64)),
             condition: Condition::Always,
             change,
         };
@@ -214,7 +223,14 @@ fn listings_skip_request_rows_which_expire_without_a_write() {
     let mut service = Service::new(None);
     (0..400).for_each(|n| _ = service.put(["a", "b"][n % 2]));
     service.wait(500);
-    assert_eq!(service.rows("a").len(), 197);
+    assert_eq!(
+        service
+            .rows("a")
+            .iter()
+            .filter(|kind| **kind == RowKind::Request)
+            .count(),
+        196
+    );
     for backward in [false, true] {
         assert!(matches!(service.list(backward), (2, ..30)));
     }

@@ -6,6 +6,7 @@ use isx_protocol::calls::Kind;
 use isx_protocol::change::{Since, prefix_range};
 use isx_protocol::commit::Commit;
 use isx_protocol::inbox::{HandlerName, InboxWrite};
+use isx_protocol::job::{Item, JobRequest};
 use isx_protocol::operator::{Order, Question};
 use isx_protocol::sample::Sampler;
 use isx_protocol::schema::bundle::NewSchema;
@@ -107,6 +108,13 @@ pub(super) fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Need
             (*from, *to) = (range.start, range.end);
         }
         Request::SearchHistory(search) => (search.from, search.to) = (range.start, range.end),
+        Request::JobScan(scan) => (scan.from, scan.to) = (range.start, range.end),
+        Request::JobBatch(batch) => batch.items = vec![Item::new(entity)],
+        // The directory compares a job's keys with the scope.
+        Request::Job(job) => {
+            **job = JobRequest::List;
+            return Needs::Nothing;
+        }
         Request::Changes { ranges, wait_ms, .. } => (*ranges, *wait_ms) = (vec![Since { range, after: None }], 0),
         Request::Write { write, .. } => {
             (write.service, write.key) = (at_service.into(), at_key.into());

@@ -411,6 +411,8 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Retained" => (1 << 20) + 2 * (2 * (256 << 10) + DOCUMENT_BYTES_MAX) + DOCUMENT_BYTES_MAX + 1_024 * 2 * ENTITY,
         // A page ends with the record that fills its 64 KiB of rows, and JSON expands those.
         "Backup" => RECORDS_BYTES_MAX + 12 * (64 << 10) + FEW,
+        // The largest kinds are the keys of a scan, and the plan of an undo, whose passes name each service twice.
+        "Job" => (LIST_ITEMS_MAX as usize * ENTITY).max(3 * MAP_BASE_BYTES_MAX),
         "Gateway" => 8 * WORD_BYTES_MAX + FEW,
         // The busiest shards, each with a figure for every slot of an hour; the other topics are smaller.
         "Inspected" => {

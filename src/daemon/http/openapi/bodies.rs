@@ -115,6 +115,7 @@ pub(super) fn all() -> Value {
         of_cluster(),
         handlers::all(),
         history::all(),
+        super::jobs::all(),
         super::workflows::all(),
         Value::from_iter(commit::parts()),
     ];

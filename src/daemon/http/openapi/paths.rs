@@ -63,10 +63,18 @@ const OF_WORKFLOW: [Route<'static>; 5] = [
 ];
 
 #[rustfmt::skip]
-const OF_CLUSTER: [Route<'static>; 5] = [
+const OF_CLUSTER: [Route<'static>; 13] = [
     ["post", "/v1/_time", "skipTime", "Skips time on a development cluster, and waits until it is quiet", "SkipTime", "Skipped"],
     ["post", "/v1/_work", "work", "Commits a worker's results, renews its leases, and pulls tasks", "Work", "WorkAnswer"],
     ["post", "/v1/_get", "getMany", "Reads many entities, each with its own outcome", "Keys", "Entities"],
+    ["post", "/v1/_count", "count", "Counts the entities that match; it needs no index", "Selection", "Counted"],
+    ["post", "/v1/_jobs", "startJob", "Starts a job that changes each matching entity once, or that undoes a job", "NewJob", "Job"],
+    ["get", "/v1/_jobs", "jobs", "Lists the open jobs and the last ended ones", "", "Jobs"],
+    ["get", "/v1/_jobs/{job}", "job", "Shows how far a job is", "", "Job"],
+    ["get", "/v1/_jobs/{job}/skipped", "skippedByJob", "Lists the entities that a job has skipped", "", "SkippedByJob"],
+    ["post", "/v1/_jobs/{job}/pause", "pauseJob", "Pauses a job after its current page", "JobAction", "Job"],
+    ["post", "/v1/_jobs/{job}/resume", "resumeJob", "Resumes a job", "JobAction", "Job"],
+    ["post", "/v1/_jobs/{job}/cancel", "cancelJob", "Ends a job after its current page; its changes stay", "JobAction", "Job"],
     ["post", "/v1/_batch", "batch", "Runs many commits, each with its own outcome; it is not atomic", "Batch", "Outcomes"],
     ["get", "/v1/_cluster", "cluster", "Lists the gateways, and the leader of each key range", "", "Cluster"],
 ];
@@ -76,9 +84,11 @@ const LIST: &str = "One page; `continue` is null on the last. With `Accept: text
                     `resumed` ends a stall, and `error` ends the stream.";
 
 pub(super) fn of_cluster() -> Map<String, Value> {
-    let describe =
-        |route @ [method, path, ..]: Route<'static>| (path.to_owned(), json!({method: operation("_cluster", route)}));
-    OF_CLUSTER.into_iter().map(describe).collect()
+    let mut paths = Map::new();
+    for route @ [method, path, ..] in OF_CLUSTER {
+        paths.entry(path).or_insert(json!({}))[method] = operation("_cluster", route);
+    }
+    paths
 }
 
 pub(super) fn of(service: &str, schema: Option<&Schema>) -> Map<String, Value> {
@@ -171,6 +181,9 @@ fn responses(name: &str, content: &Value) -> Value {
         "post" => json!({"200": answer("A dry run"), "201": answer("It was created")}),
         "put" => json!({"200": answer("It was replaced"), "201": answer("It was created")}),
         "startRun" => json!({"200": answer("The key has a run already"), "201": answer("It was started")}),
+        "startJob" => {
+            json!({"200": {"description": "A dry run", "content": {JSON: {"schema": reference("JobPlan")}}}, "202": answer("It was started")})
+        }
         _ => json!({"200": answer("Success")}),
     };
     match name {
@@ -200,7 +213,8 @@ fn responses(name: &str, content: &Value) -> Value {
 fn parameters(method: &str, path: &str, name: &str) -> Value {
     let is_call = name.starts_with(CALL);
     let is_to_run = ["startRun", "signalRun", "cancelRun"].contains(&name);
-    let is_other = ["getMany", "work", "cancelCall", "eraseHistory", "skipTime"].contains(&name);
+    let is_other = ["getMany", "work", "cancelCall", "eraseHistory", "skipTime", "count"].contains(&name)
+        || path.starts_with("/v1/_jobs");
     let (is_list, is_write, has_key) = (
         name == "list",
         method != "get" && !is_call && !is_to_run && !is_other,
@@ -228,6 +242,8 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (name == "getAt", "path", "time", &json!({"type": "string", "examples": ["2h"]}), "An RFC 3339 instant, or a duration that counts back from now"),
         (["request", "reply", "cancelCall"].contains(&name), "path", "id", own_key, "The request id or Idempotency-Key of the write"),
         (name == "signalRun", "path", "name", &json!({"type": "string", "examples": ["approve"]}), "The signal's name"),
+        (path.contains("{job}"), "path", "job", &json!({"type": "string", "pattern": "^op-[0-9]+$", "examples": ["op-1"]}), "The job's id"),
+        (name == "skippedByJob", "query", "skip", &json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}), "The `skip` of the page before"),
         (name == "journal", "query", "after", &super::workflows::cursor(), "The `cursor` of the page before"),
         (is_list, "query", "prefix", text, "Only keys that begin with this"),
         (is_list, "query", "from", text, "Only keys from this one on"),
@@ -252,7 +268,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (["put", "post", "patch"].contains(&name), "query", "ttlSeconds", &bodies::ttl_seconds(), "The time to live; a PUT without it removes it"),
         (is_call, "query", "deadlineSeconds", deadline, "The call is refused if it has no outcome after this time"),
         (name == "work", "header", "Prefer", text, "`isolation`: the worker runs a task with `alone` while it runs no other"),
-        (is_write || is_call || is_to_run, "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
+        (is_write || is_call || is_to_run || name == "startJob", "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
         (is_write, "header", "Prefer", text, "`wait=N`: wait up to N seconds for the messages of the write"),
         (is_call || name == "reply", "header", "Prefer", text, "`wait=N`: wait up to N seconds for the reply"),
         (["startRun", "run"].contains(&name), "header", "Prefer", text, "`wait=N`: wait up to N seconds for the run's end"),

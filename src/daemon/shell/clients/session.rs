@@ -432,5 +432,5 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Children(_)
             | Response::Activities(_)
             | Response::ActivitiesListed { .. }
-    )
+    ) || matches!(response, Response::Job(answer) if !matches!(**answer, isx_protocol::job::JobResponse::Job(..)))
 }

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use crate::machine::Machine;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_state::entity::document::packing;
+use isx_state::entity::timers::timer;
 use isx_state::row_kinds::{self, Lifetime};
 use isx_state::rows::State;
 
@@ -27,7 +28,9 @@ pub(crate) fn rows_left<'a>(living: impl Iterator<Item = &'a Machine>) -> Option
                             return true;
                         }
                         let is_open = kind == RowKind::Tentative as u8 && matches!(rest.first(), Some(b'h' | b'r'));
-                        RowKind::of(kind).is_some_and(is_transient) || is_open
+                        // Requests outlast a run, and so does the timer that removes them.
+                        let is_of_requests = kind == RowKind::Timer as u8 && *rest == *timer::of_requests();
+                        RowKind::of(kind).is_some_and(is_transient) && !is_of_requests || is_open
                     };
                     if split_row_key(row).is_some_and(|(_, kind, rest)| is_left(kind, &rest)) {
                         left = Some(row.clone());

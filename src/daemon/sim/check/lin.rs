@@ -492,6 +492,7 @@ fn apply(state: &State, operation: &Operation) -> Option<State> {
         (Change::Delete, Some(_)) => None,
         // No client draws these; and they change nothing that a reader sees.
         (Change::Commit(_), _) => unreachable!("the bank's checker judges commits"),
+        (Change::Reinstate(saved), _) => Some(saved.document.clone()),
         (Change::Activity { .. } | Change::Inbox(_) | Change::Reindex { .. }, document) => document.clone(),
         (Change::Send { .. } | Change::Tentative(_), Some(document)) => Some(document.clone()),
         (Change::Post(_), Some(_))
@@ -546,6 +547,7 @@ impl fmt::Display for Operation {
                     Change::PutUntil { document, ends_ms } => write!(f, "put {} until {ends_ms}", text(document))?,
                     Change::Tentative(wanted) => write!(f, "{wanted:?} ({})", self.tag)?,
                     Change::Delete => write!(f, "delete ({})", self.tag)?,
+                    Change::Reinstate(saved) => write!(f, "reinstate {}", text(&saved.document))?,
                     Change::Commit(commit) => write!(f, "{commit:?} ({})", self.tag)?,
                     Change::Reindex { field, .. } => write!(f, "reindex {} ({})", field.encoded(), self.tag)?,
                     Change::Inbox(_) => write!(f, "inbox ({})", self.tag)?,

@@ -26,6 +26,7 @@
 //! | S21 FRESH | `operators.rs` |
 //! | S22 SHOWN | `world/views.rs`, `world/cluster_views.rs`, `world/inboxes.rs` |
 //! | S24 PAST | `past.rs` |
+//! | S25 JOB | `../world/jobs.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
@@ -164,6 +165,8 @@ pub enum Property {
     Level,
     /// Retained versions equal what was written, and none goes before its time.
     Past,
+    /// A job changes each entity once, and an undo takes that back.
+    Job,
     /// A bare majority of the nodes serves within a bound, while the others stay dead.
     Core,
     /// Every shard serves within a bound once the faults end.
@@ -193,6 +196,7 @@ impl fmt::Display for Property {
             Property::Log => "S7 LOG",
             Property::Level => "S23 LEVEL",
             Property::Past => "S24 PAST",
+            Property::Job => "S25 JOB",
             Property::Same => "S8 SAME",
             Property::Ver => "S9 VER",
             Property::Repl => "S12 REPL",

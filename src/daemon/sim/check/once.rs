@@ -64,6 +64,7 @@ pub(super) fn once(records: &[&Record]) -> Result<(), Violation> {
                 | Change::Activity { .. }
                 | Change::Tentative(_)
                 | Change::Commit(_)
+                | Change::Reinstate(_)
                 | Change::Inbox(_)
                 | Change::Reindex { .. } => continue,
             },

@@ -199,6 +199,7 @@ impl World {
                 } => {
                     judge_answer(id, valid_until, clock.now)?;
                     self.continue_erasure(machine, tag, &response);
+                    self.continue_jobs(tag, &response);
                     let boot = self.machines[machine].boot;
                     let pause = if self.is_manual {
                         Span(0)

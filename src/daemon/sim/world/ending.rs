@@ -108,9 +108,9 @@ impl World {
         if let Some(loss) = self.lost {
             self.tell(janitor, Mode::Settle(self.what_settles(loss)));
         }
-        // The directory has no entities to read, and the visited service may be dropped.
+        // The directory has no entities to read, the visited service may be dropped, and the operator of jobs reads its own.
         let shards = self.judges.cover.shards().filter(|shard| shard.id.0 != 0);
-        let lasting = shards.filter(|shard| shard.range.service() != VISITED);
+        let lasting = shards.filter(|shard| ![VISITED, super::jobs::SERVICE].contains(&shard.range.service()));
         let starts = lasting.map(|shard| {
             let (service, key) = shard.range.start.parts();
             let key = key.filter(|key| !key.is_empty()).unwrap_or("!");
@@ -171,6 +171,7 @@ impl World {
             self.run_until(Property::CatchUp, HEALED, World::unhealed)?;
             self.tell(janitor, Mode::Quiet);
         }
+        self.end_jobs()?;
         self.end_visits()?;
         self.await_scatters()?;
         self.while_replicas_move(Property::CatchUp, |world| {

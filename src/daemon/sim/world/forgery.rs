@@ -9,6 +9,7 @@ use isx_core::input::{Input, SessionId};
 use isx_protocol::backup::{DirectoryStep, ShardStep};
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{InboxQuery, InboxWrite};
+use isx_protocol::job::{JobRequest, PassKind, Task};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::request::{Change, ListContent, Request, Response};
 use isx_protocol::sample::Sampler;
@@ -19,7 +20,8 @@ fn may_ask(role: Role, request: &Request) -> bool {
     let is_among = |names: &str| names.split(' ').any(|name| name == request.call().name);
     let is_step = is_among(
         "AllocateIds SplitShard ChangeReplicas FreezeShard MergeShards ThawShard BumpEpoch RegisterNode NoteAudit Rebuild",
-    );
+    ) || matches!(request, Request::JobBatch(batch) if !batch.is_dry_run)
+        || matches!(request, Request::JobScan(scan) if scan.kind == PassKind::Settle);
     match role {
         Role::Nobody => is_among("Join"),
         Role::Viewer => {
@@ -33,6 +35,9 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None, .. } | DirectoryStep::Report { .. } | DirectoryStep::Erasures { .. } | DirectoryStep::AddDestination { .. }))
                 || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. } | ShardStep::Journal(_) | ShardStep::ApplyCut(_) | ShardStep::Barrier | ShardStep::SetRetired(_)))
                 || is_among("BackupNode Retained SearchHistory")
+|| matches!(request, Request::Job(job) if matches!(**job, JobRequest::Plan(_) | JobRequest::List | JobRequest::Show { .. }))
+|| matches!(request, Request::JobScan(scan) if scan.kind != PassKind::Settle)
+|| matches!(request, Request::JobBatch(batch) if batch.is_dry_run && matches!(batch.task, Task::Count(_) | Task::Index { .. }))
                 || matches!(request, Request::SignCertificate { user: None, .. })
                 // A renewal reads the certificates of the CAs.
                 || *request == Request::Trust(isx_protocol::trust::TrustStep::Show)
@@ -43,10 +48,15 @@ fn may_ask(role: Role, request: &Request) -> bool {
         {
             !matches!(**change, InboxWrite::Skip { .. } | InboxWrite::Clear { .. })
         }
-        Role::Writer => is_among("Write Pull Inbox") || may_ask(Role::Viewer, request),
+        Role::Writer => {
+            is_among("Write Pull Inbox Job")
+                || matches!(request, Request::JobBatch(batch) if batch.is_dry_run)
+                || may_ask(Role::Viewer, request)
+        }
         Role::Admin => !is_step,
         Role::Node => {
             is_step
+                || is_among("JobScan JobBatch")
                 || matches!(
                     request,
                     Request::List {

@@ -52,7 +52,7 @@ impl World {
         // Of fewer than three replicas no majority can tell which is right.
         plan.kinds.retain(|&kind| kind != Fault::Rot || nodes >= 3);
         // It is the conductor that closes the shards of what is dropped.
-        plan.conducts |= options.visits || options.indexes || options.workflows;
+        plan.conducts |= options.jobs || options.visits || options.indexes || options.workflows;
         let usual_clients = rng.usize(match options.handlers {
             true => 7..9,
             false => 5..if options.reclaims { 7 } else { 10 },
@@ -176,6 +176,9 @@ impl World {
             let calm = if world.plan.scatters { 3_500 } else { 1_500 };
             world.schedule.after(Span::millis(calm), Event::Strike);
         }
+        if options.jobs {
+            world.schedule.after(Span::millis(500), Event::Jobs);
+        }
         world.await_sickness(options.span);
         world
     }
@@ -260,6 +263,7 @@ impl World {
             collects: options.collects,
             in_place: options.recovers.then(Default::default),
             retention_orders: 0,
+            jobs: options.jobs.then(|| super::jobs::Jobs::new(options.seed)),
             retaining: options
                 .retains
                 .map(|how| super::retaining::Retaining::new(how, options.seed)),

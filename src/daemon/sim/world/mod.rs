@@ -48,6 +48,7 @@ mod founding;
 mod in_place;
 mod inboxes;
 mod inspect;
+mod jobs;
 mod lanes;
 mod late;
 mod leap;
@@ -145,6 +146,7 @@ pub struct World {
     /// How often reclaiming was ordered.
     retention_orders: u64,
     retaining: Option<retaining::Retaining>,
+    jobs: Option<jobs::Jobs>,
     backups: backups::Backups,
     stragglers: stragglers::Stragglers,
     /// By client and tag.
@@ -155,9 +157,16 @@ pub struct World {
 
 enum Event {
     /// The process has inputs and is free.
-    Round { machine: usize, boot: u64 },
+    Round {
+        machine: usize,
+        boot: u64,
+    },
     /// The time that the node named has come.
-    Wake { machine: usize, boot: u64, at: Time },
+    Wake {
+        machine: usize,
+        boot: u64,
+        at: Time,
+    },
     /// A frame arrives.
     Frame {
         to: usize,
@@ -195,15 +204,30 @@ enum Event {
         hint: Option<Box<RouteHint>>,
     },
     /// A connection broke, or could not be made.
-    Lost { client: usize, tag: u64, sent: bool },
+    Lost {
+        client: usize,
+        tag: u64,
+        sent: bool,
+    },
     /// A client has something to do.
-    ClientWake { client: usize, token: u64 },
+    ClientWake {
+        client: usize,
+        token: u64,
+    },
     /// The log thread is done.
-    LogDone { machine: usize, boot: u64 },
+    LogDone {
+        machine: usize,
+        boot: u64,
+    },
     /// The state thread is done.
-    StateDone { machine: usize, boot: u64 },
+    StateDone {
+        machine: usize,
+        boot: u64,
+    },
     /// The next part of a snapshot arrives.
-    Copy { id: u64 },
+    Copy {
+        id: u64,
+    },
     /// The sender of a snapshot learns what became of it.
     SnapshotSent {
         machine: usize,
@@ -229,14 +253,19 @@ enum Event {
     },
     /// Connections are looked at, disks measured, replicas compared.
     Housekeeping,
+    Jobs,
     /// Something goes wrong.
     Strike,
     /// A fault ends.
     Relief(Relief),
     /// A node is started.
-    Start { machine: usize },
+    Start {
+        machine: usize,
+    },
     /// Requests arrive whose senders have no right to them.
-    Forge { machine: usize },
+    Forge {
+        machine: usize,
+    },
     /// The directory's leader dies.
     Forsake,
     /// A node's dials have had their time.
@@ -248,7 +277,10 @@ enum Event {
     /// What is full has room again.
     GetRoom,
     /// A node hears that its peers refuse it, and ends.
-    TurnedAway { machine: usize, boot: u64 },
+    TurnedAway {
+        machine: usize,
+        boot: u64,
+    },
 }
 
 const HOUSEKEEPING: Span = Span::millis(500);
@@ -509,6 +541,7 @@ impl World {
                 self.tend_history()?;
                 self.schedule.after(HOUSEKEEPING, Event::Housekeeping);
             }
+            Event::Jobs => self.tend_jobs()?,
             Event::Late(_) if self.is_healed => {}
             Event::Late(event) => self.schedule.after(Span(0), *event),
             Event::Strike => self.strike(),

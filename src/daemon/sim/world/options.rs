@@ -66,6 +66,8 @@ pub struct Options {
     pub recovers: bool,
     /// Services reclaim their deleted entities after a second.
     pub reclaims: bool,
+    /// An operator changes the entities of another service with jobs.
+    pub jobs: bool,
     /// Services keep history, and those who follow changes ask for every version.
     pub retains: Option<super::Retains>,
     /// Print every line to standard error.
@@ -102,6 +104,7 @@ impl Options {
             collects: false,
             recovers: false,
             reclaims: false,
+            jobs: false,
             retains: None,
             print: false,
         }

@@ -46,7 +46,7 @@ impl World {
                     match split_row_key(row).and_then(|(_, kind, _)| RowKind::of(kind)) {
                         Some(RowKind::Source) => found.sources += 1,
                         Some(RowKind::Head) if let Ok(head) = decode_head(row, value) => {
-                            found.with_requests += i64::from(head.overflow.is_some());
+                            found.with_requests += i64::from(head.overflow.is_some() && head.lineage.sweep_ms == 0);
                             found.deleted += i64::from(!head.exists);
                             found.deleted_bytes += if head.exists {
                                 0

@@ -48,7 +48,7 @@ impl Tool<'_> {
         let (base, lines) = &source.base;
         if standby::ask(self, 0, StandbyStep::Show).await?.is_none() {
             let manifest = standby::to_load(base);
-            let restore = Restore::begin(self, &manifest).await?;
+            let restore = Restore::begin(self, &manifest).await?.without_age();
             for (shard, lines) in manifest.shards.iter().zip(lines) {
                 restore.load(shard, 0, lines.clone().into()).await?;
             }

@@ -5,6 +5,7 @@ mod consequence;
 mod entry;
 mod erasure;
 mod history;
+mod job;
 mod journal;
 mod messages;
 mod restore;
@@ -141,6 +142,7 @@ impl<'e> Applier<'_, 'e, '_> {
         Ok(Some(match command {
             Command::Write(command) => self.write(command)?,
             Command::History(command) => self.change_history(command)?,
+            Command::Job(batch) => self.apply_batch(batch)?,
             Command::Deliver(parcels) => self.deliver(parcels)?,
             Command::Acknowledge(all) => self.acknowledge(all)?,
             Command::Due(timers) => self.fire(timers)?,

@@ -93,6 +93,13 @@ impl Applier<'_, '_, '_> {
             };
             return self.known_or(late, write);
         }
+        if has_chosen_id && self.level().keeps_own_ids() && self.may_have_forgotten(write.id) {
+            let text = format!(
+                "the request id {} is too old to be repeated: read the entity to see whether the write took effect",
+                write.id
+            );
+            return self.known_or(WireError::new(Code::OutcomeUnknown, text), write);
+        }
         if !has_chosen_id && self.level().records_clients() {
             self.shard.note_client(write.id);
         }
@@ -122,6 +129,21 @@ impl Applier<'_, '_, '_> {
             return Ok(InboxResponse::Call(CallState::Queued).into());
         }
         machine::respond(write, outcome, context, self.rows)
+    }
+
+    /// Whether a library made this id so long ago that its entity need not remember it.
+    fn may_have_forgotten(&self, id: RequestId) -> bool {
+        let memory_ms = crate::limits::REQUEST_DEDUP.as_millis();
+        match id.made_ms() {
+            Some(made_ms) => made_ms + memory_ms <= self.entry.payload.wall_ms,
+            None => {
+                has_marked_client(id)
+                    && self
+                        .shard
+                        .clients
+                        .is_silent(id, self.shard.clock.now_ms().saturating_sub(memory_ms))
+            }
+        }
     }
 
     fn known_or(&self, refusal: WireError, write: &Write) -> Result<Response, StateError> {

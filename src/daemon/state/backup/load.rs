@@ -31,7 +31,7 @@ pub fn loaded(shard: &ShardState) -> Option<u64> {
 pub fn rows(
     shard: &ShardState,
     first: u64,
-    revision_offset: u64,
+    (revision_offset, age_ms): (u64, u64),
     records: &[u8],
 ) -> Result<Vec<(Bytes, Bytes)>, String> {
     let (range, mut place) = (
@@ -41,7 +41,9 @@ pub fn rows(
 
     let row = |line| {
         place = place.saturating_add(1);
-        Ok(Record::parse(line, range)?.into_row(range, place, revision_offset))
+        Ok(Record::parse(line, range)?
+            .aged(age_ms)
+            .into_row(range, place, revision_offset))
     };
     json::lines(records).map(row).collect()
 }

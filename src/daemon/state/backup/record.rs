@@ -20,6 +20,7 @@ use isx_protocol::trace::TraceParent;
 
 use super::json;
 use crate::entity::document::head::{Expiry, Head, Remembered, SchemaMark};
+use crate::entity::document::lineage::Lineage;
 use crate::entity::document::packing::decode_head;
 use crate::entity::handlers::workflow::{self, journal};
 use crate::entity::handlers::{self as queue, Backlog, Header, Queued};
@@ -186,6 +187,10 @@ pub enum Data {
     RunSweep {
         due_ms: u64,
     },
+    /// Only a cluster at feature level 4 has this timer.
+    RequestSweep {
+        due_ms: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -217,6 +222,9 @@ pub struct Entity {
     pub requests: Vec<Remembered>,
     #[serde(skip_serializing_if = "is_default")]
     pub request_buckets: Option<(u64, u64)>,
+    /// Only a cluster at feature level 4 has this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lineage: Lineage,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -239,6 +247,7 @@ impl From<Head> for Entity {
             how,
             past,
             expires,
+            lineage,
             document,
         } = head;
         Self {
@@ -247,6 +256,7 @@ impl From<Head> for Entity {
             sessions_closed: closed,
             history: past,
             request_buckets: overflow,
+            lineage,
             version,
             updated_ms,
             how,
@@ -275,6 +285,7 @@ impl Entity {
             how: self.how,
             past: self.history,
             expires: self.expires,
+            lineage: self.lineage,
             document: self.document.unwrap_or_default(),
         }
     }
@@ -311,6 +322,22 @@ impl Record {
         } else {
             Err(format!("a record of {name} has a value out of range"))
         }
+    }
+
+    /// Shortens a time to live by the time since the backup, which the shard's clock has not counted.
+    pub fn aged(mut self, age_ms: u64) -> Self {
+        if let Data::Entity(Entity {
+            expires: Some(Expiry { due_ms, .. }),
+            ..
+        })
+        | Data::Timer {
+            reservation: None,
+            due_ms,
+        } = &mut self.data
+        {
+            *due_ms = due_ms.saturating_sub(age_ms);
+        }
+        self
     }
 
     /// The head of an entity that exists.
@@ -454,6 +481,7 @@ impl Record {
             Data::Run(record) => (workflow::record_row(at), encode(&record)),
             Data::RunEntry { number, entry } => (journal::entry_row(at, number), encode(&entry)),
             Data::RunSweep { due_ms } => (timer::timer_row(at, &timer::of_journal()), encode(&due_ms)),
+            Data::RequestSweep { due_ms } => (timer::timer_row(at, &timer::of_requests()), encode(&due_ms)),
             Data::CallDeadline { id, due_ms } => (timer::timer_row(at, &timer::of_call(id)), encode(&due_ms)),
             Data::Timer { reservation, due_ms } => {
                 let purpose = reservation.map_or_else(timer::of_entity, |(requester, number)| {

@@ -32,6 +32,8 @@ pub struct Restore<'a, C> {
     cluster: &'a C,
     manifest: &'a Manifest,
     state: RestoreState,
+    /// The time since the backup. Unit: ms.
+    age_ms: u64,
     /// For each shard of the manifest: how many records it has, or `None` if it is open.
     pub loaded: Vec<Option<u64>>,
 }
@@ -218,6 +220,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
         let mut this = Self {
             cluster,
             manifest,
+            age_ms: target.wall_ms.saturating_sub(manifest.cut_ms),
             state,
             loaded: vec![None; manifest.shards.len()],
         };
@@ -235,6 +238,11 @@ impl<'a, C: Cluster> Restore<'a, C> {
         Ok(this)
     }
 
+    /// For a standby, whose clocks keep following those of its source.
+    pub fn without_age(self) -> Self {
+        Self { age_ms: 0, ..self }
+    }
+
     /// For the shards that the recovery with this number has created. The other shards of its backup count as open.
     pub(super) async fn in_place(cluster: &'a C, manifest: &'a Manifest, number: u64) -> Result<Self, WireError> {
         let mut this = Self {
@@ -247,6 +255,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
                 epoch: Epoch(0),
                 revision_offset: 0,
             },
+            age_ms: 0,
             loaded: vec![None; manifest.shards.len()],
         };
         let is_new = |at: &usize| recovery_of(manifest.shards[*at].epoch) == number;
@@ -329,6 +338,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
                 first,
                 revision_offset: self.state.revision_offset,
                 records: chunk.split_to(length),
+                age_ms: self.age_ms,
             };
             first += count;
             let loaded = shard_state(self.cluster.ask(self.step(shard, load)).await)?.loaded;

@@ -209,6 +209,9 @@ pub(crate) fn due(rest: &Bytes, value: &Bytes) -> Option<Data> {
     if let Some(id) = timer::call(rest) {
         return Some(Data::CallDeadline { id, due_ms });
     }
+    if *rest == timer::of_requests() {
+        return Some(Data::RequestSweep { due_ms });
+    }
     if *rest == timer::of_journal() {
         return Some(Data::RunSweep { due_ms });
     }

@@ -96,7 +96,8 @@ logged! {
     History(command: HistoryCommand);
     Requested(digest: RequestDigest, command: DirectoryCommand);
     SetRetired { epoch: Epoch, is_retired: bool };
-    SetRelinking { revision: u64, is_relinking: bool }
+    SetRelinking { revision: u64, is_relinking: bool };
+    Job(batch: Box<isx_protocol::job::Batch>)
 }
 
 #[derive(Serialize, Deserialize)]

@@ -170,6 +170,7 @@ impl Directory {
             "the replacements differ from their row"
         );
         broken!(self.rebuilds != rows.rebuilds, "the rebuilds differ from their rows");
+        broken!(self.jobs != rows.jobs, "the jobs differ from their rows");
         broken!(self.audit != rows.audit, "the audit trail is another one by the rows");
         broken!(self.journal != rows.journal, "the journal is another one by the rows");
         broken!(

@@ -164,6 +164,8 @@ pub enum DirectoryCommand {
         /// The range, the first epoch and the nodes of each.
         shards: Vec<(KeyRange, Epoch, Vec<NodeId>)>,
     },
+    /// Starts, controls or advances a job. It needs feature level 4.
+    Job(super::jobs::JobCommand),
 }
 
 impl DirectoryCommand {
@@ -189,6 +191,7 @@ impl DirectoryCommand {
             | DirectoryCommand::Order { .. }
             | DirectoryCommand::SetService { .. }
             | DirectoryCommand::SetSettings { .. }
+            | DirectoryCommand::Job(super::jobs::JobCommand::Start { .. })
             | DirectoryCommand::Ledger(LedgerCommand::Start { .. }) => true,
             DirectoryCommand::Found { .. }
             | DirectoryCommand::AllocateIds { .. }
@@ -203,6 +206,7 @@ impl DirectoryCommand {
             | DirectoryCommand::Rebuilt { .. }
             | DirectoryCommand::GiveUp(_)
             | DirectoryCommand::SetLanes { .. }
+            | DirectoryCommand::Job(_)
             | DirectoryCommand::LearnLeaders(_) => false,
         }
     }
@@ -213,6 +217,7 @@ impl DirectoryCommand {
             DirectoryCommand::Catalog(command) => command.size(),
             DirectoryCommand::CreateService(new) | DirectoryCommand::RestoreService { new, .. } => new.size(),
             DirectoryCommand::Backup(step) => isx_protocol::codec::length(step),
+            DirectoryCommand::Job(command) => isx_protocol::codec::length(command),
             DirectoryCommand::ReplaceShards { shards, .. } => isx_protocol::codec::length(shards),
             DirectoryCommand::Audit(entries) => entries.len() * 3 * AUDIT_TEXT_MAX,
             _ => 1000,

@@ -19,6 +19,7 @@ mod follower;
 pub(crate) mod given_up;
 pub mod history;
 mod http_tokens;
+pub mod jobs;
 mod journal;
 mod lanes;
 pub mod ledger;
@@ -118,6 +119,7 @@ pub struct Directory {
     pub quotas: isx_protocol::quota::Quotas,
     replacements: replacements::Replacements,
     requests: requests::Requests,
+    pub jobs: jobs::Jobs,
     erasures: erasures::Erasures,
     destinations: destinations::Destinations,
     /// The derived data that is being rebuilt, by name.
@@ -162,6 +164,7 @@ impl Directory {
         let (mut rebuilds, mut quotas, mut follower) = (BTreeMap::new(), Default::default(), Default::default());
         let (mut recovery, mut restored_tokens, mut rechecks) = Default::default();
         let mut requests = requests::Requests::default();
+        let mut jobs = jobs::Jobs::default();
         let (mut erasures, mut destinations) = (erasures::Erasures::default(), Default::default());
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
@@ -201,6 +204,7 @@ impl Directory {
                 Some(&erasures::TABLE) => erasures.load(value),
                 Some(&destinations::TABLE) => codec::decode(value).map(|stored| destinations = stored),
                 Some(&requests::TABLE) => requests.load(value),
+                Some(&jobs::TABLE) => jobs.load(value),
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
                 Some(b'a') => audit.load(value),
@@ -243,6 +247,7 @@ impl Directory {
         map.index_by_node();
         let mut this = Self {
             erasures,
+            jobs,
             destinations,
             changes: changes::Changes::new(&map),
             users,
@@ -417,6 +422,7 @@ impl Directory {
                 Response::Asked
             }
             DirectoryCommand::GiveUp(nodes) => self.give_up(nodes, state),
+            DirectoryCommand::Job(command) => self.change_jobs(command, state).unwrap_or_else(Response::Error),
             DirectoryCommand::SetLanes { host, count, lost } => self.set_lanes(*host, *count, lost, state),
             DirectoryCommand::Level { level, fenced } => self.raise_level(*level, fenced, state),
             DirectoryCommand::Register(node) if !level.separates_join_from_registration() && node.id.0 == 0 => {
@@ -478,6 +484,7 @@ impl Directory {
                 | DirectoryCommand::Ledger(LedgerCommand::Begin(_) | LedgerCommand::End { .. })
                 | DirectoryCommand::AllocateIds { .. }
                 | DirectoryCommand::Audit(_)
+                | DirectoryCommand::Job(_)
         ) {
             self.changes.compare_base(&self.map);
         }

@@ -114,6 +114,7 @@ impl Filter {
             | Data::Run(_)
             | Data::RunEntry { .. }
             | Data::RunSweep { .. }
+            | Data::RequestSweep { .. }
             | Data::Inbox(_)
             | Data::InboxMessage { .. }
             | Data::QueuedCall(_)

@@ -26,6 +26,7 @@ pub struct Link {
     pub wall_ms: u64,
     pub event: Event,
     pub replaced: Replaced,
+    pub reversal: Option<row::Reversal>,
 }
 
 /// A version for a stream.
@@ -45,16 +46,26 @@ impl<'a> Chain<'a> {
         Ok(Self::new(entity, head.unwrap_or_default(), rows))
     }
 
+    pub fn entity(&self) -> &Position {
+        self.entity
+    }
+
     pub fn link(&self, version: u64) -> Result<Option<Link>, StateError> {
         let key = row::entry_key(self.entity, EntryId::of_version(version));
         let Some(value) = self.rows.get(&key)? else {
             return Ok(None);
         };
-        let EntryRow { times, event, replaced } = row::decode(&key, &value)?;
+        let EntryRow {
+            times,
+            event,
+            replaced,
+            reversal,
+        } = row::decode(&key, &value)?;
         Ok(replaced.map(|replaced| Link {
             wall_ms: times.wall_ms,
             event,
             replaced,
+            reversal,
         }))
     }
 

@@ -29,6 +29,7 @@ pub(crate) fn of_write(change: &Change, source: EventSource) -> Option<Event> {
     let (action, data) = match change {
         Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } => ("put", None),
         Change::Post(_) => ("post", None),
+        Change::Reinstate(_) => ("restore", None),
         Change::Patch(patch) => ("patch", Some(Excerpt::of(patch))),
         Change::Delete => ("delete", None),
         Change::Send { .. } => ("send", None),
@@ -65,7 +66,7 @@ fn activity_name(action: ActivityAction) -> &'static str {
         ActivityAction::Park => "park messages",
         ActivityAction::Unpark => "unpark messages",
         ActivityAction::Cancel { .. } => "cancel message",
-        ActivityAction::Skip => "skip message",
+        ActivityAction::SkipApplied { .. } | ActivityAction::Skip => "skip message",
         ActivityAction::Drop { .. } => "drop message",
     }
 }
@@ -163,7 +164,8 @@ pub(crate) fn data_of(body: &Body) -> Option<Excerpt> {
             data
         }
         Body::Refused { action, reason, .. } => json!({"action": action, "reason": reason}),
-        Body::Cancelled { by } => json!({"by": by}),
+        Body::Cancelled { by } | Body::Withdrawn { by, .. } => json!({"by": by}),
+        Body::ReplyTo { reply, .. } => return data_of(&Body::sent_again(reply.as_deref()?.clone())),
     };
     excerpt(&data)
 }

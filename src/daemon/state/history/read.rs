@@ -53,7 +53,7 @@ impl Reader<'_> {
         Ok(answer.map_or_else(Response::Error, Response::from))
     }
 
-    fn refusal(&self) -> Option<Response> {
+    pub(crate) fn refusal(&self) -> Option<Response> {
         let service = self.shard.shard.range.service();
         (!self.shard.keeps_history()).then(|| {
             let text =
@@ -168,7 +168,9 @@ impl Reader<'_> {
         })?;
         let mut newer: Option<Revision> = None;
         for (id, key, value) in rows {
-            let EntryRow { times, event, replaced } = row::decode(&key, &value)?;
+            let EntryRow {
+                times, event, replaced, ..
+            } = row::decode(&key, &value)?;
             let mut entry = TimelineEntry::default();
             (entry.id, entry.time_ms, entry.event) = (id, times.wall_ms, event);
             if let Some(replaced) = replaced {

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::events;
+use super::row::Reversal;
 use super::row::{self, EntryRow, Replaced, Times};
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers::cancel;
@@ -44,6 +45,7 @@ pub(crate) struct Pending {
     replaced: Option<Replaced>,
     /// The data of the first outgoing messages.
     data: Vec<Option<Excerpt>>,
+    reversal: Option<Reversal>,
 }
 
 impl Recorder {
@@ -88,6 +90,7 @@ impl Recorder {
         Ok(Some(Box::new(Pending {
             event: *event,
             replaced,
+            reversal: None,
             data: listed.map(|sent| events::data_of(&sent.body)).collect(),
         })))
     }
@@ -117,6 +120,9 @@ impl Recorder {
 }
 
 impl Pending {
+    pub(crate) fn note_reversal(&mut self, reversal: Reversal) {
+        self.reversal = Some(reversal);
+    }
     /// Writes the entry, after the commit has made its version and sent its messages.
     pub(crate) fn finish(
         mut self,
@@ -129,13 +135,20 @@ impl Pending {
         let listed = sent.iter().zip(self.data);
         self.event.sent = listed.map(|(sent, data)| SentMessage::new(sent, data)).collect();
         self.event.sent_total = sent.len() as u32;
-        write(subject, self.event, self.replaced, context, state, delta);
+        write(
+            subject,
+            self.event,
+            (self.replaced, self.reversal),
+            context,
+            state,
+            delta,
+        );
     }
 }
 
 /// Records an event that has no commit.
 pub(crate) fn record(subject: &Subject, event: Event, context: Context, state: &mut dyn State, delta: &mut Delta) {
-    write(subject, event, None, context, state, delta);
+    write(subject, event, (None, None), context, state, delta);
 }
 
 /// Records that the entity has refused a message without a handler.
@@ -157,7 +170,7 @@ pub(crate) fn record_refusal(
 fn write(
     subject: &Subject,
     mut event: Event,
-    replaced: Option<Replaced>,
+    (replaced, reversal): (Option<Replaced>, Option<Reversal>),
     context: Context,
     state: &mut dyn State,
     delta: &mut Delta,
@@ -170,7 +183,15 @@ fn write(
     event.trace = event.trace.or(delta.spans.current().map(|parent| parent.trace));
     let document = replaced.as_ref().and_then(|old| old.revision.document.as_ref());
     let (bytes, times) = (document.map_or(0, Bytes::len) + 128, times(context));
-    let value = codec::encode_about(&EntryRow { times, event, replaced }, bytes);
+    let value = codec::encode_about(
+        &EntryRow {
+            times,
+            event,
+            replaced,
+            reversal,
+        },
+        bytes,
+    );
     let key = row::entry_key(&subject.position, id);
     delta.history.put(key, value, context, state);
 }
@@ -208,7 +229,7 @@ fn removed_by_delete(entity: &Position, event: &Event, state: &dyn State) -> Res
     }
     let timers = state.get(&schedule::list_row(entity))?;
     // A handler's own message is still in the inbox. The undo of a handler's result needs `--force` anyway.
-    let has_timer_message = !event.is_handler && cancel::has_timer_message(entity, state)?;
+    let has_timer_message = !event.is_handler && !cancel::timer_messages(entity, state)?.is_empty();
     Ok(Removed {
         spent,
         timers,

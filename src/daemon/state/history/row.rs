@@ -36,6 +36,17 @@ pub struct EntryRow {
     pub event: Event,
     /// `None` if the event made no version.
     pub replaced: Option<Replaced>,
+    /// Versions have this from feature level 4 on.
+    #[serde(deserialize_with = "codec::or_default", skip_serializing_if = "Option::is_none")]
+    pub reversal: Option<Reversal>,
+}
+
+/// What an undo has to know about a version besides its document.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reversal {
+    pub has_effect: bool,
+    /// The timers before the version, if it has changed them.
+    pub timers: Option<Vec<crate::entity::timers::schedule::NamedTimer>>,
 }
 
 /// A version, as the row of its successor keeps it.

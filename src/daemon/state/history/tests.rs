@@ -17,6 +17,7 @@ fn add(rows: &mut Rows, key: &str, version: u64, bytes: usize) {
     let mut revision = Revision::default();
     revision.document = Some(vec![b' '; bytes].into());
     let row = EntryRow {
+        reversal: Default::default(),
         times: Times {
             shard_ms: version,
             wall_ms: 1_000 + version,

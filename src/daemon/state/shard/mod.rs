@@ -120,6 +120,12 @@ impl ShardState {
         let before = self.apply_level();
         if level > self.level() && self.shard.sealed.is_none() {
             self.extension.level = level;
+            // A run's id depends on this floor. A restore keeps it, and so keeps the id, while a drop does not.
+            let is_unwritten = self.history == generation::origin(self.history) && !self.shard.is_restoring();
+            if is_unwritten && self.apply_level().has_number_generations() {
+                let floor = &mut self.extension.floors.version;
+                *floor = generation::session_base(self.history).max(*floor);
+            }
             if !before.recounts_totals() && released::shard::needs_recount(self) {
                 self.start_recount();
             }
@@ -211,6 +217,12 @@ impl ShardState {
         }
     }
 
+    /// How long its entities keep their callers' own keys, or 0 if no longer than other ids.
+    pub fn retry_window_ms(&self) -> u64 {
+        let rules = crate::rules::judge_to_read(self, false);
+        rules.map_or(0, |rules| crate::entity::write::keys::window_ms(&rules))
+    }
+
     /// Applies `Command::Reclaim`. Returns the number of entities that it has removed.
     pub(crate) fn reclaim(
         &mut self,
@@ -226,6 +238,7 @@ impl ShardState {
             clients: &self.clients,
             deleted_before_ms,
             has_history: self.retained().is_some(),
+            retry_window_ms: self.retry_window_ms(),
         };
         let done = reclaim::apply(rows, &self.shard.range, &criteria, state)?;
         self.extension.floors.raise(done.floors);

@@ -1,5 +1,10 @@
 //! Rows in memory, for tests.
+#[cfg(test)]
+mod newest;
 pub mod worst_cases;
+
+#[cfg(test)]
+pub(crate) use newest::Newest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};

@@ -18,6 +18,7 @@ use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::inbox::{DATA_BYTES_MAX, InboxWrite};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, Position, RowKind, row_key};
+use isx_protocol::reinstate::Saved;
 use isx_protocol::request::{Change, Condition, DOCUMENT_BYTES_MAX, STALE_ENTRIES_MAX, Write};
 use isx_protocol::schema::bundle::Ruleset;
 use isx_protocol::schema::rebuild::Renewal;
@@ -164,6 +165,15 @@ pub fn worst() -> Vec<(&'static str, usize, Change)> {
     vec![
         ("children with long defaults", 0, Change::Put(combined(most))),
         ("a few children with long defaults", 0, Change::Post(combined(100))),
+        (
+            "a large saved state",
+            3_000,
+            Change::Reinstate(Box::new(Saved {
+                document: large.clone(),
+                is_forced: true,
+                ..Saved::default()
+            })),
+        ),
         ("a large field for all children", 3_000, Change::Put(large.clone())),
         (
             "a large field for too many children",

@@ -34,6 +34,7 @@ pub(super) fn decode<'a, T>(bytes: &'a [u8], read: fn(&mut Reader<'a>) -> Result
 impl Reader<'_> {
     pub(super) fn head(&mut self) -> Result<Head, Cause> {
         Ok(Head {
+            lineage: Default::default(),
             version: self.field()?,
             updated_ms: self.field()?,
             changed_at: self.field()?,

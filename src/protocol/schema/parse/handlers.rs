@@ -142,7 +142,7 @@ fn target(inner: &mut Reader, key: &str) -> Option<HandlerName> {
     parsed(inner, key, str::parse)
 }
 
-fn span(inner: &mut Reader, key: &str, range: SpanRange) -> Option<u64> {
+pub(super) fn span(inner: &mut Reader, key: &str, range: SpanRange) -> Option<u64> {
     parsed(inner, key, |text| range.parse(text).map(millis))
 }
 

@@ -24,8 +24,6 @@ pub(super) struct Losses {
     pub(super) retyped: Vec<String>,
     /// The fields that carry a child of another parent.
     pub(super) moved: Vec<String>,
-    /// The pools whose confirmed amount is replaced.
-    pub(super) reset: Vec<String>,
 }
 
 impl Losses {
@@ -33,7 +31,6 @@ impl Losses {
         self.removed.extend(other.removed);
         self.retyped.extend(other.retyped);
         self.moved.extend(other.moved);
-        self.reset.extend(other.reset);
     }
 }
 
@@ -47,14 +44,9 @@ pub(super) struct SeenLosses {
 impl SeenLosses {
     /// Returns the losses that no earlier record with this key had.
     pub(super) fn unseen(&mut self, key: &str, mut losses: Losses) -> Losses {
-        for (kind, paths) in [
-            &mut losses.removed,
-            &mut losses.retyped,
-            &mut losses.moved,
-            &mut losses.reset,
-        ]
-        .into_iter()
-        .enumerate()
+        for (kind, paths) in [&mut losses.removed, &mut losses.retyped, &mut losses.moved]
+            .into_iter()
+            .enumerate()
         {
             let hash = |path: &String| self.hasher.hash_one((key, kind, path));
             paths.retain(|path| !self.hashes.contains(&hash(path)));

@@ -285,7 +285,6 @@ impl Child<'_> {
             removed: in_list(removed),
             retyped: in_list(affected::retyped(old, new)),
             moved: Vec::from_iter(is_moved.then(|| field.clone())),
-            reset: Vec::new(),
         }
     }
 }

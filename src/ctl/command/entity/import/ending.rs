@@ -40,7 +40,6 @@ pub(super) struct Tally {
     pub(super) removed: Affected,
     pub(super) retyped: Affected,
     pub(super) moved: Affected,
-    pub(super) reset: Affected,
     /// A stored record has carried children.
     pub(super) has_children: bool,
     pub(super) can_resume: bool,
@@ -98,15 +97,7 @@ impl Tally {
             env.say_even_if_quiet(&format!("warning: {warning}"));
             self.warnings.push(warning);
         }
-        if let Some(pools) = self.reset.text() {
-            let reset = if plan.is_dry { "would reset" } else { "has reset" };
-            let warning = format!(
-                "the import {reset} pools to the file's confirmed amounts: {pools}; a lower amount can be reserved again, \
-                 and earlier reservations cannot be refunded; --merge keeps the pools"
-            );
-            env.say_even_if_quiet(&format!("warning: {warning}"));
-            self.warnings.push(warning);
-        }
+
         if env.wants_document() && (self.removed.is_full() || self.retyped.is_full()) {
             let warning = "`removedFields` or `retypedFields` is full, so more fields may be affected";
             self.warnings.push(warning.to_owned());
@@ -322,7 +313,7 @@ mod tests {
                 let (key, mut place) = (format!("k{line}"), Place::default());
                 (place.line, place.offset) = (line, line * 10);
                 match line % 2 {
-                    0 => tally.unknown("s", place, key, RequestId::random(), String::new()),
+                    0 => tally.unknown("s", place, key, RequestId::fresh(), String::new()),
                     _ => tally.stop_at(place.offset, CtlError::new(exit::REFUSED, format!("s/{key}"))),
                 }
             }

@@ -227,7 +227,7 @@ impl<'a> Flow<'a> {
                 self.tally.removed.add(losses.removed);
                 self.tally.retyped.add(losses.retyped);
                 self.tally.moved.add(losses.moved);
-                self.tally.reset.add(losses.reset);
+
                 self.tally.stored(shard, is_new, put.is_repeat.then_some(key));
             }
             Outcome::Rejected(why) => self.tally.rejects.add(origin.place, origin.text, why.into()),

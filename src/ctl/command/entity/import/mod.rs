@@ -40,6 +40,9 @@ pub struct ImportArgs {
     /// Let a record remove the fields that it lacks from a stored entity
     #[arg(long, conflicts_with = "merge")]
     replace: bool,
+    /// Put exported entities back even if they have sent messages or run actions since the export
+    #[arg(long, conflicts_with = "merge")]
+    force: bool,
     /// Number of concurrent requests
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=4096))]
     parallel: u32,

@@ -15,6 +15,7 @@ use isx_formats::Entity;
 use isx_protocol::commit::{Commit, Part};
 use isx_protocol::error::{Code, Proof, without_claims};
 use isx_protocol::id::{RequestId, ShardId};
+use isx_protocol::reinstate::Saved;
 use isx_protocol::request::{Change, Condition, Entity as Stored, Write};
 use isx_protocol::schema::{Document, Pool, Schema};
 
@@ -38,6 +39,8 @@ pub(super) struct Put {
     /// The record's amounts of the declared pools.
     confirmed: BTreeMap<String, i64>,
     merges: bool,
+    /// The state that the record puts back, if it is an export's.
+    saved: Option<Box<Saved>>,
     /// The affected paths if the entity existed before the write. `None` until that is known. Its document is not kept, because
     /// only the file's records count against the memory budget.
     before: Option<Option<Losses>>,
@@ -63,7 +66,7 @@ impl Put {
     pub(super) fn new(
         service: &str,
         mut entity: Entity,
-        merges: bool,
+        (merges, is_forced): (bool, bool),
         schema: Option<&Schema>,
         pools: Option<&[Pool]>,
     ) -> Result<Self, String> {
@@ -85,6 +88,16 @@ impl Put {
             Some((relation.service.clone(), key))
         });
         let (parents, key) = (parents.collect(), entity.key.clone());
+        // A record with children is no export's any more.
+        let has_children = schema
+            .into_iter()
+            .flat_map(|schema| &schema.children)
+            .any(|relation| is_given(&relation.field));
+        let saved = entity
+            .saved
+            .take()
+            .filter(|_| !merges && !has_children)
+            .map(|saved| Box::new(Saved { is_forced, ..*saved }));
         let keyed = schema.and_then(|schema| children::with_keys(&entity.document, &key, schema));
         let document = keyed.unwrap_or_else(|| std::mem::take(&mut entity.document).into());
         let (expires_ms, mut confirmed) = (entity.expires_ms, entity.confirmed);
@@ -98,6 +111,7 @@ impl Put {
             expires_ms,
             confirmed,
             merges,
+            saved,
             before: None,
             of_children: None,
             has_children: false,
@@ -109,6 +123,11 @@ impl Put {
 
     /// Resets each of the record's pools that is not kept. If one is kept, the entity must still exist, or its amount would be lost.
     fn change(&self, is_kept: impl Fn(&str) -> bool) -> Change {
+        if let Some(mut saved) = self.saved.clone() {
+            (saved.document, saved.expires_ms) = (self.document.clone(), self.expires_ms);
+            saved.extras.confirmed = Vec::from_iter(self.confirmed.clone());
+            return Change::Reinstate(saved);
+        }
         let (kept, reset): (Vec<_>, Vec<_>) = self.confirmed.iter().partition(|(pool, _)| is_kept(pool));
         let mut commit = (reset.into_iter()).fold(Commit::new(), |commit, (pool, &sum)| commit.reset(pool, sum));
         if !kept.is_empty() {
@@ -219,7 +238,7 @@ impl Writer {
                 put.write.change = put.change(|_| false);
                 // The entity remembers this refusal, so the next write needs another id.
                 (put.write.id, put.write.condition, put.before, was_unknown) =
-                    (RequestId::random(), Condition::Always, None, false);
+                    (RequestId::fresh(), Condition::Always, None, false);
                 self.expects_new.store(false, Ordering::Relaxed);
                 may_expect_new = false;
                 continue;
@@ -241,6 +260,12 @@ impl Writer {
             };
             match concern {
                 // Of this line: others may have been put.
+                Concern::Line if error.wire().is_some_and(|wire| wire.code == Code::ConditionFailed) => {
+                    return Outcome::Rejected(format!(
+                        "{}; --force puts it back anyway",
+                        without_claims(error.to_string())
+                    ));
+                }
                 Concern::Line => return Outcome::Rejected(without_claims(error.to_string())),
                 Concern::Moment if elapsed < self.patience => {
                     if elapsed >= REPORT_AFTER {
@@ -272,15 +297,22 @@ impl Writer {
         if put.before.is_none() {
             let found = self.client.get(&put.write.service, &put.write.key).await?;
             self.expects_new.store(found.is_none(), Ordering::Relaxed);
-            let mut losses = found.map(|old| put.losses(&old, self.schema.as_ref()));
-            if let Some(losses) = losses.as_mut().filter(|_| !put.confirmed.is_empty()) {
-                match put.merges {
-                    // The amounts may have grown since the export.
-                    true => put.write.change = put.change(|_| true),
-                    false => losses.reset = Box::pin(self.limit_resets(put)).await?,
-                }
+            if let Some(old) = &found {
+                // If the entity has not changed since the export, a different record was edited. That is a new fact.
+                let is_exported =
+                    |saved: &mut Box<Saved>| (saved.version, saved.updated_ms) == (old.version, old.updated_ms);
+                let [live, new] = [&old.document, &put.document]
+                    .map(|json| Document::parse(json).unwrap_or_else(|_| Document::empty()));
+                let is_edited = !live.is_same(&new);
+                put.saved.take_if(|saved| is_edited && is_exported(saved));
+                let live = match put.confirmed.is_empty() || put.merges || put.saved.is_some() {
+                    true => BTreeMap::new(),
+                    false => Box::pin(confirmed_amounts(&self.client, &put.write.service, &put.write.key)).await?,
+                };
+                // A confirmed amount never falls.
+                put.write.change = put.change(|pool| put.merges || live.get(pool) >= put.confirmed.get(pool));
             }
-            put.before = Some(losses);
+            put.before = Some(found.map(|old| put.losses(&old, self.schema.as_ref())));
         }
         if put.has_children
             && put.of_children.is_none()
@@ -321,20 +353,6 @@ impl Writer {
         })
     }
 
-    /// A reset ends all refunds, so this takes the pools that have the right amount out of the write. Returns the others that are in use.
-    async fn limit_resets(&self, put: &mut Put) -> Result<Vec<String>, ClientError> {
-        let (mut kept, mut reset) = (HashSet::new(), Vec::new());
-        for (pool, confirmed) in confirmed_amounts(&self.client, &put.write.service, &put.write.key).await? {
-            match put.confirmed.get(&pool) {
-                Some(&sum) if sum == confirmed => _ = kept.insert(pool),
-                Some(_) if confirmed > 0 => reset.push(pool),
-                _ => {}
-            }
-        }
-        put.write.change = put.change(|pool| kept.contains(pool));
-        Ok(reset)
-    }
-
     async fn is_deleted(&self, parent: &Parent) -> Result<bool, ClientError> {
         let known = || self.parents.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if known().contains(parent) {
@@ -365,7 +383,7 @@ mod tests {
             let mut entity = Entity::default();
             (entity.key, entity.document) = ("f".to_owned(), "{}".to_owned());
             entity.confirmed.insert("cash".to_owned(), 60);
-            let mut put = Put::new("fund", entity, merges, None, None).unwrap();
+            let mut put = Put::new("fund", entity, (merges, false), None, None).unwrap();
             assert!(!put.requires_existence());
             put.write.change = put.change(|pool| pool == "cash");
             assert!(put.requires_existence());

@@ -225,7 +225,13 @@ impl Source<'_> {
                 self.plan.service
             ));
         }
-        let put = Put::new(&self.plan.service, entity, self.plan.args.options.merge, schema, pools)?;
+        let put = Put::new(
+            &self.plan.service,
+            entity,
+            (self.plan.args.options.merge, self.plan.args.force),
+            schema,
+            pools,
+        )?;
         if let Some(line) = line {
             self.previewed += 1;
             let _ = self.items.blocking_send(Item::Preview(

@@ -34,6 +34,15 @@ pub(super) fn check(scope: &UserScope, write: &Write, map: &ShardMap, cache: &mu
         | Change::PutFor { document, .. }
         | Change::PutUntil { document, .. } => links.document(service, document, true),
         Change::Send { to, body } => links.message(service, to, body),
+        Change::Reinstate(saved) => {
+            links.document(service, &saved.document, true)?;
+            let own = [Position::new(service, "")];
+            saved
+                .extras
+                .timers
+                .iter()
+                .try_for_each(|saved| links.message(service, &own, &saved.timer.body()))
+        }
         Change::Commit(commit) => links.commit(service, commit),
         Change::Inbox(change) => change.commits().try_for_each(|commit| links.commit(service, commit)),
         Change::Delete | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => Ok(()),
@@ -48,6 +57,22 @@ pub(super) fn check_commit(
     cache: &mut SchemaCache,
 ) -> Checked {
     Links { scope, map, cache }.commit(service, commit)
+}
+
+pub(super) fn schema(service: &str, map: &ShardMap, cache: &mut SchemaCache) -> Result<Option<Arc<Schema>>, String> {
+    let Some(text) = map.schemas.get(service) else {
+        return Ok(None);
+    };
+    if cache
+        .get(service)
+        .is_none_or(|(revision, _)| *revision != text.revision)
+    {
+        let schema = text
+            .parse()
+            .map_err(|_| format!("this node cannot read the schema of {service}"))?;
+        cache.insert(service.to_owned(), (text.revision, Arc::new(schema)));
+    }
+    Ok(Some(cache[service].1.clone()))
 }
 
 impl Links<'_> {
@@ -82,21 +107,8 @@ impl Links<'_> {
 
     /// `None` if the service has no relations.
     fn schema(&mut self, service: &str) -> Result<Option<Arc<Schema>>, String> {
-        let Some(text) = self.map.schemas.get(service) else {
-            return Ok(None);
-        };
-        if self
-            .cache
-            .get(service)
-            .is_none_or(|(revision, _)| *revision != text.revision)
-        {
-            let schema = text
-                .parse()
-                .map_err(|_| format!("this node cannot read the schema of {service}"))?;
-            self.cache.insert(service.to_owned(), (text.revision, Arc::new(schema)));
-        }
-        let (_, schema) = &self.cache[service];
-        Ok((!schema.parents.is_empty() || !schema.children.is_empty()).then(|| schema.clone()))
+        Ok(schema(service, self.map, self.cache)?
+            .filter(|schema| !schema.parents.is_empty() || !schema.children.is_empty()))
     }
 
     /// What cannot be parsed passes here, and is refused as a bad document.
@@ -166,6 +178,8 @@ impl Links<'_> {
                 | Body::Cancelled { .. }
                 | Body::Settlement(_)
                 | Body::Reply { .. }
+                | Body::Withdrawn { .. }
+                | Body::ReplyTo { .. }
                 | Body::Answer { .. } => {}
             }
         }

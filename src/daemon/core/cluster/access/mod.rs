@@ -17,6 +17,7 @@ use isx_protocol::codec;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::{Principal, Role};
+use isx_protocol::request::Change;
 use isx_protocol::request::Request;
 use isx_protocol::schema::Schema;
 use isx_protocol::shard_map::ShardMap;
@@ -111,6 +112,18 @@ impl AccessControl {
         }
         let name = &principal.name;
         self.list.admit(name, None)?;
+        if let Request::Write { write, .. } = request
+            && matches!(write.change, Change::Reinstate(_))
+            && principal.role < Role::Admin
+            && links::schema(&write.service, map, &mut self.schemas)
+                .is_ok_and(|schema| schema.is_some_and(|schema| schema.has_actions_or_timers()))
+        {
+            let text = format!(
+                "only an admin can put back an entity of {}, because that bypasses its actions and timers",
+                write.service
+            );
+            return Err(WireError::new(Code::Forbidden, text));
+        }
         let Some(scope) = self.list.scopes.get(name) else {
             return Ok(());
         };
@@ -124,6 +137,6 @@ impl AccessControl {
                 "this node has not received the schemas yet",
             ));
         }
-        links::check(scope, write, map, &mut self.schemas).map_err(forbidden)
+        links::check(scope, &write, map, &mut self.schemas).map_err(forbidden)
     }
 }

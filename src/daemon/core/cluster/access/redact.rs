@@ -10,6 +10,7 @@ use isx_protocol::history::EventSource;
 use isx_protocol::history::wire::HistoryResponse;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::inbox::InboxResponse;
+use isx_protocol::job::JobResponse;
 use isx_protocol::key::Position;
 use isx_protocol::operator::Told;
 use isx_protocol::request::{Child, NodeStatus, Response};
@@ -99,6 +100,12 @@ pub fn redact(scope: &UserScope, response: &mut Response) {
         | Response::MessageOutcome(_)
         | Response::Indexes(_)
         | Response::SchemaRevision(_) => {}
+        Response::Job(job) => match &mut **job {
+            JobResponse::Plan(plan) => plan.without_history.retain(|service| scope.overlaps(service)),
+
+            JobResponse::Job(_, listed) => listed.retain(|listed| scope.reveals(&listed.entity)),
+            JobResponse::Jobs(_) | JobResponse::Found(_) | JobResponse::Judged(_) => {}
+        },
         // These name no entity.
         Response::Asked | Response::Signed { .. } | Response::Gateway { .. } | Response::Trust(_) => {}
         // The user may have got its scope while the request was under way.

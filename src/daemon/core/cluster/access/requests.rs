@@ -2,6 +2,7 @@
 use isx_protocol::access_list::UserScope;
 use isx_protocol::change::prefix_range;
 use isx_protocol::commit::Commit;
+use isx_protocol::job::Work;
 use isx_protocol::key::{KeyOrder, Position};
 use isx_protocol::operator::Question;
 use isx_protocol::request::{Change, Request, Write};
@@ -9,6 +10,7 @@ use isx_protocol::schema::index;
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
 use isx_protocol::trust::TrustStep;
+use std::borrow::Cow;
 
 /// The error continues the sentence that names the scope.
 pub(super) type Checked = Result<(), String>;
@@ -19,10 +21,28 @@ pub(super) fn check<'r>(
     scope: &UserScope,
     request: &'r Request,
     map: &ShardMap,
-) -> Result<Option<&'r Write>, String> {
+) -> Result<Option<Cow<'r, Write>>, String> {
     match request {
         Request::Write { write, .. } => {
-            return check_write(scope, write).map(|()| Some(write));
+            return check_write(scope, write).map(|()| Some(Cow::Borrowed(write)));
+        }
+        // The directory checks the keys of a job, and shows a user only its own jobs.
+        Request::Job(job) => {
+            if let Some(write) = job.work().and_then(Work::write) {
+                if let Change::Commit(commit) = &write.change {
+                    check_commit(scope, commit)?;
+                }
+                return Ok(Some(Cow::Owned(write)));
+            }
+        }
+        Request::JobScan(scan) => range(scope, &scan.from, &scan.to, map)?,
+        Request::JobBatch(batch) => {
+            for (service, key) in batch.items.iter().map(|item| item.entity.parts()) {
+                match isx_protocol::schema::index::parts(service) {
+                    Some((owner, _)) => whole(scope, owner)?,
+                    None => entity(scope, &Position::new(service, key.unwrap_or_default()))?,
+                }
+            }
         }
         Request::ShowPair { with, .. } | Request::Activities { with: Some(with), .. } if !scope.reveals(with) => {
             entity(scope, with)?
@@ -109,6 +129,7 @@ fn check_write(scope: &UserScope, write: &Write) -> Checked {
         | Change::Post(_)
         | Change::Patch(_)
         | Change::Delete
+        | Change::Reinstate(_)
         | Change::Inbox(_)
         | Change::Reindex { .. } => Ok(()),
     }

@@ -28,7 +28,9 @@ impl Conductor {
     pub(crate) fn take_answers(&mut self, now: Time, map: &mut ShardMap, directory: &Directory) {
         for (token, response) in std::mem::take(&mut self.answers) {
             let Some(asked) = self.asked.remove(&token) else {
-                self.rebuild_answered(now, token, response);
+                if let Some(response) = self.job_answered(token, response) {
+                    self.rebuild_answered(now, token, response);
+                }
                 continue;
             };
             match (asked.kind, response) {

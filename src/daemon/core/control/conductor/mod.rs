@@ -37,6 +37,7 @@ mod dropping;
 mod ending;
 mod expiry;
 mod focus;
+mod jobs;
 mod lanes;
 mod manual;
 mod orders;
@@ -95,9 +96,10 @@ pub(crate) struct Conductor {
     answers: Vec<(u64, Response)>,
     /// One of them says that a shard stands still for its merge.
     stands_still: bool,
-    /// One of them is an empty page of a rebuild. The next page need not wait for a round.
-    has_empty_page: bool,
+    /// One of them lets a rebuild or a job continue, which need not wait for a round.
+    has_page_answer: bool,
     rebuilds: BTreeMap<Derived, rebuilding::Run>,
+    jobs: BTreeMap<OpId, jobs::Run>,
     /// What last went wrong with a shard's task.
     trouble: BTreeMap<ShardId, Trouble>,
     /// Since when this node leads the directory.
@@ -247,7 +249,8 @@ impl Conductor {
     /// An answer to something that the conductor asked.
     pub(crate) fn answered(&mut self, token: u64, response: Response) {
         self.stands_still |= matches!(&response, Response::Shard(shard) if shard.sealed.is_some());
-        self.has_empty_page |= matches!(&response, Response::Rebuild { tasks, .. } if tasks.is_empty());
+        self.has_page_answer |= matches!(&response, Response::Rebuild { tasks, .. } if tasks.is_empty());
+        self.has_page_answer |= matches!(&response, Response::Job(_));
         self.answers.push((token, response));
     }
 
@@ -307,7 +310,7 @@ impl Conductor {
         self.tend_tasks(see, out);
         self.tend_splits(see, out);
         self.tend_drops(see, out);
-        self.tend_rebuilds(see, out);
+        self.tend_pages(see, out);
         self.remove_strays(see, out);
         self.hand_over_drained(see, out);
         expiry::expire(see, out);
@@ -318,6 +321,11 @@ impl Conductor {
         self.start_moves(see, out);
         self.end_reached(see, out);
         self.measure(see);
+    }
+
+    pub(crate) fn tend_pages(&mut self, see: &Seen<'_>, out: &mut Asks) {
+        self.tend_rebuilds(see, out);
+        self.tend_jobs(see, out);
     }
 
     /// Has the directory remember who leads which shard.

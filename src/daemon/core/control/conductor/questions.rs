@@ -9,6 +9,7 @@ use isx_placement::settings::check_settings;
 use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{OpId, RequestId};
+use isx_protocol::job::JobResponse;
 use isx_protocol::journal::FollowStep;
 use isx_protocol::op::{Goal, NodeChange, Op, OpAction, OpState, Scope};
 use isx_protocol::operator::Question;
@@ -70,6 +71,17 @@ impl Conductor {
                     Verdict::Answer(see.directory.answer_standby())
                 }
                 _ => Verdict::Propose(see.directory.draft_backup_step(step)?),
+            },
+            Request::Job(request) => match see.directory.judge_job_request(*request, by, see.clock.wall_ms)? {
+                Ok(mut response) => {
+                    match &mut response {
+                        JobResponse::Job(job, _) => self.explain_job(job),
+                        JobResponse::Jobs(all) => all.iter_mut().for_each(|job| self.explain_job(job)),
+                        _ => {}
+                    }
+                    Verdict::Answer(response.into())
+                }
+                Err(command) => Verdict::Propose(DirectoryCommand::Job(command)),
             },
             Request::ShowIndexes { service } => {
                 Verdict::Answer(Response::Indexes(Box::new(see.directory.index_state(&service))))

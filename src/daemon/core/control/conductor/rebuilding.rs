@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use super::{ASK_TIMEOUT, Asks, Conductor, RETRY_AFTER, Seen};
 use crate::waiting::Waiter;
 use isx_protocol::id::RequestId;
+use isx_protocol::job::{Batch, ITEMS_MAX, Item, JobResponse, Judged, Task};
+use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use isx_protocol::schema::bundle::Bundle;
 use isx_protocol::schema::index;
@@ -39,8 +41,8 @@ pub(super) struct Run {
 }
 
 impl Conductor {
-    pub(crate) fn take_empty_page(&mut self) -> bool {
-        std::mem::take(&mut self.has_empty_page)
+    pub(crate) fn take_page_answer(&mut self) -> bool {
+        std::mem::take(&mut self.has_page_answer)
     }
 
     pub(crate) fn tend_rebuilds(&mut self, see: &Seen<'_>, out: &mut Asks) {
@@ -75,8 +77,10 @@ impl Conductor {
                 let token = self.next_token;
                 self.next_token += 1;
                 // Entities remember refusals, so each attempt needs its own id.
-                let attempt = u128::from(see.config.node.0 & 0xffff) << 48 | u128::from(token) << 8;
-                let id = RequestId::unnumbered(u128::from(see.clock.wall_ms) << 64 | attempt);
+                let id = RequestId::timed(
+                    see.clock.wall_ms,
+                    see.config.node.0 << 48 ^ (see.clock.wall_ms % 1_000) << 38 ^ token,
+                );
                 out.request(Waiter::Conductor { token }, run.request(name, &tasks, id));
                 run.open.insert(token, (now + ASK_TIMEOUT, tasks));
             }
@@ -90,6 +94,20 @@ impl Conductor {
         };
         match response {
             Response::Written(_) => {}
+            Response::Job(ref answer) if let JobResponse::Judged(all) = &**answer => {
+                let count = asked.len();
+                let left = Vec::from_iter(
+                    asked
+                        .into_iter()
+                        .zip(all)
+                        .filter(|(_, judged)| **judged == Judged::Later)
+                        .map(|(task, _)| task),
+                );
+                if left.len() == count {
+                    run.paused_until = now + RETRY_AFTER;
+                }
+                run.queue.extend(left);
+            }
             Response::Rebuild { tasks, next } => {
                 run.queue.extend(tasks);
                 match (&mut run.cursor, next) {
@@ -152,20 +170,26 @@ impl Run {
             }
             self.paused_until = self.next_checkpoint;
         }
-        let (mut batches, mut reads) = (Vec::new(), BTreeMap::<_, Vec<RebuildTask>>::new());
+        let (mut batches, mut groups, mut written) = (Vec::new(), BTreeMap::<_, Vec<RebuildTask>>::new(), 0);
         for task in std::mem::take(&mut self.queue) {
-            if is_read(&task) {
-                reads
-                    .entry(see.map.find(&task.entity).map(|shard| shard.id))
-                    .or_default()
-                    .push(task);
-            } else if batches.len() < writes {
-                batches.push(vec![task]);
-            } else {
+            written += usize::from(!is_read(&task));
+            if !is_read(&task) && written > writes {
                 self.queue.push(task);
+            } else if is_read(&task) || ApplyLevel::of(self.level).runs_jobs() {
+                let group = (
+                    see.map.find(&task.entity).map(|shard| shard.id),
+                    is_read(&task),
+                    task.kind == TaskKind::Unlink,
+                );
+                groups.entry(group).or_default().push(task);
+            } else {
+                batches.push(vec![task]);
             }
         }
-        batches.extend(reads.into_values());
+        for group in groups.into_values() {
+            let size = if is_read(&group[0]) { group.len() } else { ITEMS_MAX };
+            batches.extend(group.chunks(size).map(<[_]>::to_vec));
+        }
         batches
     }
 
@@ -204,7 +228,22 @@ impl Run {
             Derived::Timers(_) => Renewal::Timers,
             Derived::Index(name) => Renewal::Entries(index::parts(name).unwrap_or_default().1.to_owned()),
         };
-        let stale = Vec::from_iter((task.kind != TaskKind::Resend).then(|| task.other.clone()));
+        let stale_of = |task: &RebuildTask| (task.kind != TaskKind::Resend).then(|| task.other.clone());
+        if ApplyLevel::of(self.level).runs_jobs() {
+            let items = Vec::from_iter(tasks.iter().map(|task| Item {
+                stale: stale_of(task),
+                ..Item::new(task.entity.clone())
+            }));
+            return Request::JobBatch(Box::new(Batch {
+                task: Task::Renew(field),
+                items,
+                id,
+                user: String::new(),
+                started_ms: 0,
+                is_dry_run: false,
+            }));
+        }
+        let stale = Vec::from_iter(stale_of(task));
         let (service, key) = task.entity.parts();
         Request::write(
             Write {

@@ -109,7 +109,7 @@ impl Reader<'_> {
                     number,
                     depth: letter.depth,
                     wall_ms: letter.wall_ms,
-                    body: letter.body,
+                    body: letter.body.unwrapped(),
                 });
             }
         }

@@ -8,6 +8,8 @@ use isx_protocol::commit::{Commit, ITEMS_MAX};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::history::{self, wire::HistoryQuery};
 use isx_protocol::inbox::{self, InboxQuery, InboxWrite, Outcome, Pull};
+use isx_protocol::job::Edit;
+use isx_protocol::job::{self, Task, Work};
 use isx_protocol::key::{self, Position};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, LIST_ITEMS_MAX, Request, STALE_ENTRIES_MAX, Write};
@@ -58,6 +60,17 @@ pub(crate) fn check(request: &mut Request, map: &ShardMap, config: &NodeConfig) 
 pub(crate) fn check_schedules(request: &Request, now_ms: u64) -> Result<(), WireError> {
     match request {
         Request::Write { write, .. } if let Change::Commit(commit) = &write.change => check_timers(commit, now_ms),
+        Request::Write { write, .. } if let Change::Reinstate(saved) = &write.change => {
+            let checked = saved
+                .extras
+                .timers
+                .iter()
+                .try_for_each(|saved| cron::check(&saved.timer.schedule, now_ms));
+            checked.map_err(|why| WireError::new(Code::BadRequest, format!("timers: {why}")))
+        }
+        Request::Job(job) if let Some(Work::Change(_, Edit::Commit(commit))) = job.work() => {
+            check_timers(commit, now_ms)
+        }
         // Only an admin gets here. The directory reports a text that does not parse.
         Request::SetSchemas { schemas, .. } => {
             let mut scheduled = schemas
@@ -72,8 +85,8 @@ pub(crate) fn check_schedules(request: &Request, now_ms: u64) -> Result<(), Wire
 }
 
 /// Respells the schedules of a write. [`check_timers`] refuses those that have no right spelling.
-pub(crate) fn standardize_schedules(write: &mut Write) {
-    let commits = match &mut write.change {
+pub(crate) fn standardize_schedules(change: &mut Change) {
+    let commits = match change {
         Change::Commit(commit) => vec![commit],
         Change::Inbox(change) => {
             let (InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. }) = &mut **change else {
@@ -87,10 +100,11 @@ pub(crate) fn standardize_schedules(write: &mut Write) {
         }
         _ => return,
     };
-    for timer in commits
-        .into_iter()
-        .flat_map(|commit| commit.timers_mut().take(TIMERS_MAX))
-    {
+    commits.into_iter().for_each(standardize_timers);
+}
+
+pub(crate) fn standardize_timers(commit: &mut Commit) {
+    for timer in commit.timers_mut().take(TIMERS_MAX) {
         if let Schedule::Cron { expression, .. } = &mut timer.schedule
             && expression.len() <= CRON_BYTES_MAX
             && let Ok(standard) = cron::standardize(expression)
@@ -188,6 +202,30 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             services.check_entity(service, key)
         }
         Request::SearchHistory(search) => services.check_range(&search.from, &search.to),
+        Request::Job(job) => job
+            .work()
+            .and_then(Work::write)
+            .map_or(Ok(()), |write| check_change(write, services)),
+        Request::JobScan(scan) => {
+            scan.limit = scan.limit.clamp(1, LIST_ITEMS_MAX);
+            check_task(&scan.task).and_then(|()| services.check_range(&scan.from, &scan.to))
+        }
+        Request::JobBatch(batch) => {
+            if !(1..=job::ITEMS_MAX).contains(&batch.items.len()) {
+                return Err(WireError::new(
+                    Code::BadRequest,
+                    format!("a batch has 1 to {} entities", job::ITEMS_MAX),
+                ));
+            }
+            check_task(&batch.task)?;
+            for (service, key) in batch.items.iter().map(|item| item.entity.parts()) {
+                services.check_entity(service, key.unwrap_or_default())?;
+            }
+            match batch.task {
+                Task::Change(..) => check_change(batch.sample(), services),
+                _ => Ok(()),
+            }
+        }
         Request::Activities {
             service, key, limit, ..
         } => {
@@ -253,6 +291,26 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
     }
 }
 
+/// Checks the write that a job makes of each entity. Its key is only a prefix.
+fn check_change(write: Write, services: Services<'_>) -> Result<(), WireError> {
+    check_write(
+        &mut Write {
+            key: "*".to_owned(),
+            ..write
+        },
+        services,
+    )
+}
+
+fn check_task(task: &Task) -> Result<(), WireError> {
+    match task {
+        Task::Count(matches) | Task::Change(matches, _) if matches.len() > isx_protocol::query::CONDITIONS_MAX => {
+            Err(WireError::new(Code::BadRequest, "a job has too many conditions"))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn check_pull(pull: &mut Pull, services: Services<'_>) -> Result<(), WireError> {
     if !(1..=inbox::PULL_HANDLERS_MAX).contains(&pull.handlers.len()) {
         return Err(WireError::new(
@@ -290,6 +348,7 @@ fn check_write(write: &mut Write, services: Services<'_>) -> Result<(), WireErro
         | Change::Patch(_)
         | Change::PutUntil { .. }
         | Change::PutFor { .. }
+        | Change::Reinstate(_)
         | Change::Delete => Ok(()),
         Change::Inbox(change) => change
             .commits()

@@ -117,7 +117,12 @@ pub(crate) fn note_sample(replica: &mut Replica, request: &Request) {
 /// What a write will put into rows, about: most change a row that holds all of the document. Unit: bytes.
 pub(crate) fn made_by(write: &Write, order: KeyOrder, state: &dyn State) -> u64 {
     let bytes = match &write.change {
-        Change::Put(_) | Change::Post(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Delete => 0,
+        Change::Put(_)
+        | Change::Post(_)
+        | Change::PutFor { .. }
+        | Change::Reinstate(_)
+        | Change::PutUntil { .. }
+        | Change::Delete => 0,
         Change::Patch(_)
         | Change::Send { .. }
         | Change::Activity { .. }

@@ -9,6 +9,7 @@ mod failover;
 pub(crate) mod forward;
 mod inboxes;
 pub(crate) mod intake;
+mod jobs;
 mod rebuild;
 pub(crate) mod route;
 mod scan;

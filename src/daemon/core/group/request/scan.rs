@@ -8,8 +8,11 @@ use isx_protocol::request::{LIST_BYTES_MAX, ListItem, Response};
 use isx_protocol::schema::{included, index};
 
 use super::serve::Reader;
+use isx_protocol::request::ListContent;
 use isx_state::entity::document::head::Head;
+use isx_state::entity::write::reinstate;
 use isx_state::rows::StateError;
+use isx_state::rules::judge_to_read;
 
 impl Reader<'_> {
     pub(super) fn list(
@@ -17,15 +20,30 @@ impl Reader<'_> {
         from: &Position,
         to: &Position,
         limit: u32,
-        documents: bool,
+        content: ListContent,
     ) -> Result<Response, StateError> {
         let range = &self.replica.shard.range;
         if let Err(error) = range.check_bound(from).and(range.check_bound(to)) {
             return Ok(Response::Error(error));
         }
-        self.page(from, to, limit, false, |key, head| {
-            head.exists.then(|| item(key, head, documents))
-        })
+        let rules = (content == ListContent::States)
+            .then(|| judge_to_read(self.replica, self.config.tells_messages))
+            .transpose()?;
+        let mut result = Ok(());
+        let page = self.page(from, to, limit, false, |key, head| {
+            let extras = rules.as_ref().and_then(|rules| {
+                let entity = self.replica.order().position(range.service(), key);
+                reinstate::extras(&entity, &head, rules, self.rows).unwrap_or_else(|error| {
+                    result = Err(error);
+                    None
+                })
+            });
+            head.exists.then(|| ListItem {
+                extras: extras.map(Box::new),
+                ..item(key, head, content != ListContent::Keys)
+            })
+        });
+        result.and(page)
     }
 
     pub(super) fn scan(
@@ -74,7 +92,10 @@ impl Reader<'_> {
                     return true;
                 };
                 let fits = items.len() < limit as usize && bytes < LIST_BYTES_MAX;
-                bytes += item.document.len() + item.key.len() + 32;
+                bytes += item.document.len()
+                    + item.key.len()
+                    + 32
+                    + item.extras.as_ref().map_or(0, isx_protocol::codec::length);
                 items.extend(fits.then_some(item));
                 fits
             })?;
@@ -95,5 +116,6 @@ fn item(key: &str, head: Head, with_document: bool) -> ListItem {
         bytes: head.document.len() as u32,
         document: if with_document { head.document } else { Bytes::new() },
         expires_ms: head.expires.map(|expires| expires.wall_ms),
+        extras: None,
     }
 }

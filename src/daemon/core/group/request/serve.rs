@@ -52,6 +52,8 @@ impl Reader<'_> {
         let place = |position: &Position| order.place(position.clone());
         Ok(match request {
             Request::Rebuild(step) => self.rebuild(step)?,
+            Request::JobScan(scan) => self.scan_for_job(scan)?,
+            Request::JobBatch(batch) => self.try_batch(batch)?,
             Request::SchemaRevision { .. } => {
                 Response::SchemaRevision(self.replica.schema.texts.first().map_or(0, |own| own.revision))
             }
@@ -76,7 +78,7 @@ impl Reader<'_> {
                 content,
             } => match *content {
                 ListContent::Candidates { backward } => self.scan(from, to, *limit, backward)?,
-                _ => self.list(from, to, *limit, *content == ListContent::Documents)?,
+                content => self.list(from, to, *limit, content)?,
             },
             Request::Activities {
                 service,
@@ -210,7 +212,7 @@ impl Reader<'_> {
         })))
     }
 
-    fn retained(&self) -> read::Reader<'_> {
+    pub(super) fn retained(&self) -> read::Reader<'_> {
         read::Reader {
             shard: self.replica,
             wall_ms: self.clock.wall_ms,

@@ -11,6 +11,7 @@ use super::writes::send;
 use crate::command::Command;
 use crate::entity::messages::index_updates::PairRow;
 use crate::entity::messages::message::{Acknowledgement, Known, Letter, partner_row, source_row};
+use isx_protocol::activity::ActivityAction;
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
 use isx_protocol::commit::Commit;
@@ -196,4 +197,27 @@ pub(super) fn index_acknowledgements() -> Vec<Case> {
         case("update superseded", &start, known(&start, Known::Superseded(version)))
             .superseded_by("a new update", |r| r.put("{}")),
     ]
+}
+
+#[test]
+fn a_pause_outlasts_a_session_that_was_closing() {
+    let acknowledge = |r: &mut Replica, what| r.run(r.acknowledgement(at("y"), what));
+    let paused = shop().then(|r| {
+        r.write(send());
+        [Known::Applied(1), Known::Idle]
+            .into_iter()
+            .for_each(|what| acknowledge(r, what));
+        r.write(Change::Activity {
+            with: at("y"),
+            action: ActivityAction::Park,
+            by: "admin".into(),
+            because: String::new(),
+        });
+    });
+    for replica in [
+        paused.clone(),
+        paused.then(|r| drop(r.send(r.acknowledgement(at("y"), Known::Forgotten)))),
+    ] {
+        assert!(replica.then(|r| r.write(send())).pair(&at("y")).partner.held.is_some());
+    }
 }

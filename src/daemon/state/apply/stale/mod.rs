@@ -5,6 +5,7 @@ mod backups;
 mod case;
 mod cluster;
 mod handlers;
+mod jobs;
 mod messages;
 mod nodes;
 mod operations;

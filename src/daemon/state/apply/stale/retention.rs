@@ -5,6 +5,7 @@ use super::case::{Case, case};
 use super::messages::letters;
 use super::replica::Replica;
 use super::shape::bump;
+use super::shop::descriptor;
 use super::shop::{FORGOTTEN_MS, at, command, empty, keep_history, numbered_ids, plain, request, shop};
 use super::shop::{SCHEMA, schema};
 use super::writes::send;
@@ -27,6 +28,11 @@ pub(super) fn reclaim(replica: &Replica) -> Command {
     }
 }
 
+/// From level 4 on, a timer removes an entity's expired requests.
+fn at_level_3() -> Replica {
+    Replica::at_first_level(descriptor("shop")).with(Command::Level(3))
+}
+
 /// An unacknowledged update of an index would hold its entity.
 fn unindexed() -> Replica {
     empty().with(schema(2, &SCHEMA.replace(", index = true", "")))
@@ -41,7 +47,7 @@ pub(super) fn reclaiming() -> Vec<Case> {
     let overflow = |r: &mut Replica| (0..8).for_each(|_| r.put("{}"));
     let (deleted, expired) = (
         unindexed().then(delete),
-        unindexed().then(overflow).then(|r| r.wait(FORGOTTEN_MS)),
+        at_level_3().then(overflow).then(|r| r.wait(FORGOTTEN_MS)),
     );
     vec![
         case("reclaim an entity", &deleted, reclaim(&deleted))

@@ -6,7 +6,7 @@ use crate::command::{Command, WriteCommand};
 use crate::entity::document::head::Head;
 use crate::entity::document::subject::Subject;
 use crate::history::HistoryCommand;
-use crate::limits::{HEAD_REQUESTS_MAX, REQUEST_DEDUP};
+use crate::limits::HEAD_REQUESTS_MAX;
 use crate::stored::empty_meta;
 use isx_protocol::client_record::{RequestIds, marked_client};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, RequestId, ShardId};
@@ -27,7 +27,7 @@ handler.work = { attempts = 2 }
 "#;
 
 /// After this time, an entity has forgotten its requests. Unit: ms.
-pub(super) const FORGOTTEN_MS: u64 = 2 * REQUEST_DEDUP.as_millis();
+pub(super) const FORGOTTEN_MS: u64 = 2 * isx_protocol::schema::RETRY_WINDOW_MS;
 
 pub(super) fn at(key: &str) -> Position {
     Position::new("shop", key)

@@ -1,9 +1,10 @@
 //! One row for each variant of a log command. A new variant does not compile until it names a function that has a case of it.
 use super::case::Case;
-use super::{backups, cluster, handlers, messages, nodes, operations, orders, requests, restores};
+use super::{backups, cluster, handlers, jobs, messages, nodes, operations, orders, requests, restores};
 use super::{retention, services, shape, timers, writes};
 use crate::command::Command;
 use crate::directory::DirectoryCommand;
+use crate::directory::jobs::JobCommand;
 use crate::directory::ledger::LedgerCommand;
 use crate::entity::messages::message::Known;
 use crate::history::HistoryCommand;
@@ -82,15 +83,16 @@ table! {
         Load | Open | ApplyCut => restores::shards,
         Directory => cluster::map,
         Requested => requests::operators,
+        Job => jobs::batches,
     }
     Change {
-        Put | Post | Patch | Delete | PutFor | PutUntil | Commit | Send | Reindex => writes::documents,
+        Put | Post | Patch | Delete | PutFor | PutUntil | Commit | Send | Reindex | Reinstate => writes::documents,
         Tentative => writes::reservations,
         Activity => writes::activities,
         Inbox => handlers::calls,
     }
     Tentative { Reserve | Confirm | Cancel => writes::reservations, }
-    ActivityAction { Retry | Park | Unpark | Cancel | Skip | SendAgain | Drop => writes::activities, }
+    ActivityAction { Retry | Park | Unpark | Cancel | Skip | SendAgain | Drop | SkipApplied => writes::activities, }
     InboxWrite {
         Call | CallWithDeadline | Cancel | Retry | Skip | Clear => handlers::calls,
         Results | EarlyResults => handlers::results,
@@ -119,7 +121,9 @@ table! {
         Order | SetService | SetSettings | ExpireMarks => orders::settings,
         Backup | RestoreService => restores::directory,
         ReplaceShards => restores::recovery,
+        Job => jobs::directory,
     }
+    JobCommand { Start | Control | Advance => jobs::directory, }
     NodeChange { Undrain | Stay | Label | Maintenance | Forget => nodes::changes, }
     LedgerCommand {
         Start | Turn | SetPace => operations::operations,
@@ -192,6 +196,7 @@ fn of_directory(command: &DirectoryCommand) -> Vec<&'static str> {
     let inner = match command {
         DirectoryCommand::ChangeNode { change, .. } => vec![change.name()],
         DirectoryCommand::Ledger(begin @ LedgerCommand::Begin(task)) => vec![begin.name(), task.step.name()],
+        DirectoryCommand::Job(command) => vec![command.name()],
         DirectoryCommand::Ledger(command) => vec![command.name()],
         DirectoryCommand::Order { order, .. } => match order {
             Order::Mark { change, .. } => vec![order.name(), change.name()],

@@ -15,14 +15,16 @@ use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::timer::{Schedule, Timer};
 use isx_protocol::workflow::Then;
 
-/// The command for the shard's only timer.
+/// The command for the shard's only timer, apart from that of expired requests.
 pub(super) fn due(replica: &Replica) -> Command {
     let timers = replica.rows.0.iter().filter_map(|(row, value)| {
         let (entity, _, what) = split_row_key(row).filter(|(_, kind, _)| *kind == RowKind::Timer as u8)?;
         let due_ms = codec::decode(value).unwrap();
         Some(timer::Timer { entity, what, due_ms })
     });
-    let [timer] = Vec::from_iter(timers).try_into().unwrap();
+    let [timer] = Vec::from_iter(timers.filter(|timer| timer.what != timer::of_requests()))
+        .try_into()
+        .unwrap();
     match timer::name(&timer.what) {
         Some((_, true)) => Command::Tick(vec![
             schedule::plan(timer, replica.wall_ms, &mut None, &replica.rows).unwrap(),

@@ -10,6 +10,7 @@ use isx_protocol::client_record::RequestIds;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
+use isx_protocol::reinstate::Saved;
 use isx_protocol::request::{Change, Condition};
 use isx_protocol::schema::index;
 use isx_protocol::schema::rebuild::Renewal;
@@ -94,6 +95,14 @@ pub(super) fn documents() -> Vec<Case> {
         ("delete", Change::Delete),
         ("commit", Change::Commit(Commit::new().inc("n", 1).returning())),
         ("send", send()),
+        (
+            "reinstate",
+            Change::Reinstate(Box::new(Saved {
+                document: document(),
+                is_forced: true,
+                ..Saved::default()
+            })),
+        ),
     ];
     let cases = changes.map(|(name, change)| both_ids(name, &start, change, Replica::recreate));
     let post = both_ids("post", &empty(), Change::Post(document()), |r| r.write(Change::Delete));
@@ -133,7 +142,7 @@ pub(super) fn reservations() -> Vec<Case> {
 }
 
 pub(super) fn activities() -> Vec<Case> {
-    use ActivityAction::{Cancel, Drop, Park, Retry, SendAgain, Skip, Unpark};
+    use ActivityAction::{Cancel, Drop, Park, Retry, SendAgain, Skip, SkipApplied, Unpark};
     let activity = |action| Change::Activity {
         with: at("y"),
         action,
@@ -163,6 +172,12 @@ pub(super) fn activities() -> Vec<Case> {
         both_ids("cancel a message", &sent, activity(Cancel { number }), |r| {
             r.write(send())
         }),
+        both_ids(
+            "skip an applied message",
+            &sent,
+            activity(SkipApplied { number }),
+            |r| r.write(send()),
+        ),
         both_ids("retry messages", &parked, activity(Retry), park_another),
         both_ids("skip a message", &parked, activity(Skip), park_another),
         both_ids(

@@ -33,6 +33,8 @@ pub struct Head {
     pub past: Vec<Version>,
     /// When the entity ends by itself.
     pub expires: Option<Expiry>,
+    /// From feature level 4 on.
+    pub lineage: super::lineage::Lineage,
     /// As it was put.
     pub document: Bytes,
 }

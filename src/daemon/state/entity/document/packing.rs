@@ -2,7 +2,7 @@
 //! weigh more than a usual document.
 //!
 //! ```text
-//! row      flags | version | updated_ms | changed_at | what the flags name | document | count | past version* | count | request*
+//! row      [7 | lineage] | flags | version | updated_ms | changed_at | what the flags name | document | count | past version* | count | request*
 //! version  flags | Δ version | Δ updated_ms | what `how` names | size | id
 //! request  flags | Δ version | digest | Δ wall_ms | Δ shard_time_ms | id | refusal
 //! ```
@@ -12,6 +12,7 @@
 use bytes::Bytes;
 
 use super::head::{Expiry, Head, Remembered, SchemaMark};
+use super::lineage::Lineage;
 use crate::limits::{HEAD_REQUESTS_MAX, HEAD_VERSIONS_MAX};
 use crate::rows::StateError;
 use isx_protocol::change::{How, Version};
@@ -20,6 +21,8 @@ use isx_protocol::id::RequestId;
 
 /// The lowest bits of a row's and a version's flags.
 const HOW: u8 = 0b111;
+/// A row that starts with this byte, which is no valid `how`, has a lineage.
+const LINEAGE: u8 = HOW;
 // Flags of a row.
 const EXISTS: u8 = 1 << 3;
 const HAS_OVERFLOW: u8 = 1 << 4;
@@ -172,6 +175,11 @@ struct Writer {
 
 impl Writer {
     fn current(&mut self, head: &Head) {
+        if head.lineage != Lineage::default() {
+            self.bytes.push(LINEAGE);
+            self.bytes =
+                postcard::to_extend(&head.lineage, std::mem::take(&mut self.bytes)).expect("a vector takes any value");
+        }
         let SchemaMark { version, revision } = head.schema;
         let is_set = |pair: &(u64, u64)| *pair != (0, 0);
         let pairs = [
@@ -285,6 +293,10 @@ struct Reader<'b> {
 
 impl<'b> Reader<'b> {
     fn current(&mut self) -> Option<Head> {
+        let mut lineage = Lineage::default();
+        if let Some(rest) = self.bytes.strip_prefix(&[LINEAGE]) {
+            (lineage, self.bytes) = postcard::take_from_bytes(rest).ok()?;
+        }
         let [flags] = self.array()?;
         let (version, updated_ms, changed_at) = (self.number()?, self.number()?, self.number()?);
         let mut pair = |bit: u8| match flags & bit {
@@ -305,6 +317,7 @@ impl<'b> Reader<'b> {
             closed,
             schema: schema.unwrap_or_default(),
             expires,
+            lineage,
             how: self.how(flags)?,
             document: Bytes::copy_from_slice(self.slice()?),
             past: Vec::new(),
@@ -464,6 +477,7 @@ mod tests {
             shard_time_ms: number(rng),
         };
         Head {
+            lineage: Default::default(),
             version: number(rng),
             updated_ms: number(rng),
             changed_at: number(rng),

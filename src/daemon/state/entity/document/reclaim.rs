@@ -15,6 +15,7 @@ use super::head::{Head, Remembered};
 use super::subject::residue;
 use crate::entity::document::packing::decode_head;
 use crate::entity::pools::tentative::Requests;
+use crate::entity::write::keys;
 use crate::entity::write::machine::{BUCKET_MS, bucket_counts};
 use crate::history;
 use crate::marks::{Mark, reached};
@@ -33,6 +34,8 @@ pub struct Criteria<'a> {
     pub deleted_before_ms: u64,
     /// Whether the shard may have history rows. They hold their entity.
     pub has_history: bool,
+    /// See [`ShardState::retry_window_ms`](crate::shard::ShardState::retry_window_ms).
+    pub retry_window_ms: u64,
 }
 
 /// What a command has done to its shard's bookkeeping.
@@ -51,8 +54,10 @@ impl Criteria<'_> {
 
     /// Whether the head refers to request rows, and all of them have expired.
     pub fn has_only_expired(&self, entity: &Position, head: &Head) -> bool {
-        head.overflow
-            .is_some_and(|(_, last)| !bucket_counts(last, self.clock.at(entity)))
+        head.lineage.sweep_ms == 0
+            && head
+                .overflow
+                .is_some_and(|(_, last)| !bucket_counts(last, self.clock.at(entity)))
     }
 
     /// Whether the entity was deleted long enough ago, and no retry needs its requests.
@@ -65,6 +70,11 @@ impl Criteria<'_> {
             && head.updated_ms < self.deleted_before_ms
             && (head.overflow.is_none() || self.has_only_expired(entity, head))
             && head.requests.iter().all(is_settled)
+            && head.lineage.sweep_ms == 0
+            && !head
+                .requests
+                .iter()
+                .any(|request| keys::is_kept(request, self.clock.at(entity), self.retry_window_ms))
     }
 
     /// Removes from a nomination the deleted entities that still have history, which can last for months. Returns the size of

@@ -7,6 +7,7 @@ use crate::entity::messages::message::Partner;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::Draft;
 use crate::entity::write::effects::Rules;
+use crate::entity::write::keys;
 use crate::rows::{State, StateError};
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::reclaim::{Floors, Residue};
@@ -25,6 +26,8 @@ pub(crate) struct Subject {
     /// The level by which it is changed.
     pub level: ApplyLevel,
     changed: bool,
+    /// When the rows of its callers' keys next need a sweep, if this change has learned that.
+    pub keys_due_ms: Option<u64>,
 }
 
 impl Subject {
@@ -58,6 +61,7 @@ impl Subject {
             head,
             row,
             changed: false,
+            keys_due_ms: None,
         })
     }
 
@@ -88,8 +92,11 @@ impl Subject {
     }
 
     /// Writes the head back.
-    pub fn store(self, state: &mut dyn State, delta: &mut Delta) {
+    pub fn store(mut self, state: &mut dyn State, delta: &mut Delta) {
         if self.changed {
+            if self.level.keeps_own_ids() {
+                keys::schedule(&self.position, &mut self.head, self.keys_due_ms, state, delta);
+            }
             delta.entities += i64::from(self.head.exists) - i64::from(self.existed);
             delta.bytes += size(&self.head, &self.position) - self.size_before;
             let value = self.head.encode();
@@ -112,7 +119,7 @@ pub fn residue(head: &Head, row: &[u8], value: &[u8]) -> Residue {
     Residue {
         deleted,
         deleted_bytes: deleted * (row.len() + value.len()) as i64,
-        with_requests: head.overflow.is_some().into(),
+        with_requests: (head.overflow.is_some() && head.lineage.sweep_ms == 0).into(),
         sources: 0,
     }
 }

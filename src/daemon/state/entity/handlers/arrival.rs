@@ -179,7 +179,7 @@ fn callback_for<'s>(from: &Position, body: &Body, schema: &'s Schema) -> Option<
 }
 
 /// The reservation that this message of a holder is about.
-pub(super) fn answered_reservation(body: &Body) -> Option<u64> {
+pub(crate) fn answered_reservation(body: &Body) -> Option<u64> {
     match body {
         Body::Decided { operation, .. }
         | Body::Settlement(Settlement::Confirmed { operation, .. } | Settlement::Refunded { operation, .. }) => {

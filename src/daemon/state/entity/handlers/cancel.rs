@@ -12,6 +12,7 @@ use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::effects::Rules;
 use crate::rows::{State, StateError};
+use isx_protocol::inbox::InboxMessage;
 
 /// What a listing shows as the handler of a cancelled call. No handler can have this name.
 const PLACEHOLDER: &str = "(cancelled)";
@@ -78,31 +79,44 @@ fn leave_placeholder(inbox: &mut Inbox, number: u64, queued: &Queued, state: &mu
 
 /// Removes the messages of timers from the inbox of an entity that was deleted. They must not reach a new entity of its key.
 /// The search is bounded; messages beyond it are refused in their turn, like all others.
-pub(super) fn timers(inbox: &mut Inbox, state: &mut dyn State) -> Result<(), StateError> {
-    remove_all(inbox, is_from_timer, state)
+pub(super) fn timers(subject: &mut Subject, inbox: &mut Inbox, state: &mut dyn State) -> Result<(), StateError> {
+    // The earliest tick of a schedule is noted last, and so stays.
+    for queued in remove_all(inbox, is_from_timer, state)?.into_iter().rev() {
+        if let Origin::Timer { name, due_ms } = &queued.message.origin
+            && subject.level.keeps_lineage()
+            && subject.head.lineage.last_tick(name).is_some()
+        {
+            subject.head_mut().lineage.note_tick(name, *due_ms, true);
+        }
+    }
+    Ok(())
 }
 
 fn is_from_timer(queued: &Queued) -> bool {
     matches!(queued.message.origin, Origin::Timer { .. }) && queued.kind != Kind::Cancelled
 }
 
-/// Whether [`timers`] would remove a message.
-pub(crate) fn has_timer_message(entity: &Position, state: &dyn State) -> Result<bool, StateError> {
-    let (inbox, mut bytes) = (Inbox::load(entity, state)?, 0);
+/// The messages that [`timers`] would remove.
+pub(crate) fn timer_messages(entity: &Position, state: &dyn State) -> Result<Vec<InboxMessage>, StateError> {
+    let (inbox, mut bytes, mut all) = (Inbox::load(entity, state)?, 0, Vec::new());
     for index in 0..view::SEARCH_MAX {
-        let Some(queued) = inbox.get(index, state)? else {
-            break;
-        };
-        if is_from_timer(&queued) {
-            return Ok(true);
-        }
+        let Some(queued) = inbox.get(index, state)? else { break };
         bytes += queued.size();
+        all.push(queued);
         if bytes >= view::SET_ASIDE_BYTES {
             break;
         }
     }
-    let parked = view::set_aside(&inbox, None, view::SEARCH_MAX as usize, &|_| true, state)?;
-    Ok(parked.iter().any(is_from_timer))
+    all.extend(view::set_aside(
+        &inbox,
+        None,
+        view::SEARCH_MAX as usize,
+        &|_| true,
+        state,
+    )?);
+    Ok(Vec::from_iter(
+        all.into_iter().filter(is_from_timer).map(|queued| queued.message),
+    ))
 }
 
 /// Removes the chosen messages without an answer to their senders.
@@ -110,8 +124,8 @@ pub(super) fn remove_all(
     inbox: &mut Inbox,
     is_it: impl Fn(&Queued) -> bool,
     state: &mut dyn State,
-) -> Result<(), StateError> {
-    let mut bytes = 0;
+) -> Result<Vec<Queued>, StateError> {
+    let (mut bytes, mut removed) = (0, Vec::new());
     for number in (inbox.header.first..inbox.header.next).take(view::SEARCH_MAX as usize) {
         let Some(queued) = inbox.get(number - inbox.header.first, state)? else {
             break;
@@ -122,28 +136,74 @@ pub(super) fn remove_all(
             false => {}
         }
         bytes += queued.size();
+        removed.extend(is_it(&queued).then_some(queued));
         if bytes >= view::SET_ASIDE_BYTES {
             break;
         }
     }
     let parked = view::set_aside(inbox, None, view::SEARCH_MAX as usize, &|_| true, state)?;
-    for queued in parked.iter().filter(|queued| is_it(queued)) {
-        inbox.set_aside(queued, -1, state);
+    for queued in parked.into_iter().filter(|queued| is_it(queued)) {
+        inbox.set_aside(&queued, -1, state);
+        removed.insert(0, queued);
     }
-    Ok(())
+    Ok(removed)
 }
 
 /// The same where no inbox is loaded, which is everywhere but in a handler's commit.
 pub(crate) fn timers_of(
-    entity: &Position,
+    subject: &mut Subject,
     context: Context,
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<(), StateError> {
-    let mut inbox = Inbox::load(entity, state)?;
+    let mut inbox = Inbox::load(&subject.position, state)?;
     // With a later place, the log is being applied again over newer rows.
     if inbox.header.place <= context.change_at {
-        timers(&mut inbox, state)?;
+        timers(subject, &mut inbox, state)?;
+        inbox.store(context, state, delta);
+    }
+    Ok(())
+}
+
+impl Handling<'_> {
+    /// Ends the callbacks that wait for an entity which has just been deleted. A refusal that one of them was for is parked.
+    pub(super) fn end_callbacks(&mut self, inbox: &mut Inbox) -> Result<(), StateError> {
+        let rules = self.rules;
+        let is_it =
+            |queued: &Queued| queued.kind == Kind::Callback && !super::results::needs_worker(queued, false, rules);
+        if rules.level().keeps_lineage() {
+            for callback in remove_all(inbox, is_it, self.state)? {
+                self.park_unhandled_refusal(&callback)?;
+                self.refuse(&callback, Code::NotFound, "its entity was deleted")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The same after any commit but a handler's. It does nothing unless that commit has deleted the entity.
+pub(crate) fn callbacks_of(
+    subject: &mut Subject,
+    context: Context,
+    rules: &dyn Rules,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<(), StateError> {
+    let has_callbacks = || {
+        rules
+            .schema()
+            .is_some_and(|schema| schema.handlers().any(|handler| handler.trigger.is_some()))
+    };
+    if subject.head.exists
+        || subject.head.changed_at != context.change_at
+        || !rules.level().keeps_lineage()
+        || !has_callbacks()
+    {
+        return Ok(());
+    }
+    let mut inbox = Inbox::load(&subject.position, state)?;
+    if inbox.header.place <= context.change_at {
+        Handling::new(subject, context, rules, state, delta).end_callbacks(&mut inbox)?;
         inbox.store(context, state, delta);
     }
     Ok(())

@@ -194,7 +194,8 @@ impl<'a> Handling<'a> {
             next = inbox.pop(&front, self.state)?;
             receipt.committed += 1;
             if existed && !self.subject.head.exists && self.rules.level().has_lasting_timers() {
-                cancel::timers(inbox, self.state)?;
+                cancel::timers(self.subject, inbox, self.state)?;
+                self.end_callbacks(inbox)?;
                 next = inbox.get(0, self.state)?;
             }
         }
@@ -249,13 +250,28 @@ impl<'a> Handling<'a> {
                 .commit(decided, how, None, self.context, self.state, self.delta)?;
         }
         match (&message.origin, &front.kind) {
-            (Origin::Message { from, .. }, Kind::Handled { returns: true }) => {
+            (
+                &Origin::Message {
+                    ref from,
+                    session,
+                    number,
+                },
+                Kind::Handled { returns: true },
+            ) => {
                 let reply = reply.clone().unwrap_or(Bytes::from_static(b"null"));
-                let body = Arc::new(Body::Reply {
+                let mut body = Body::Reply {
                     action: message.handler.clone(),
                     params: message.data.clone(),
                     reply,
-                });
+                };
+                if self.rules.level().keeps_lineage() {
+                    body = Body::ReplyTo {
+                        session,
+                        number,
+                        reply: Some(Box::new(body.into_returned())),
+                    };
+                }
+                let body = Arc::new(body);
                 let answer = Outgoing {
                     to: from.clone(),
                     body,
@@ -438,7 +454,7 @@ impl<'a> Handling<'a> {
     }
 
     /// If this is a callback for a refusal and it will never run, parks the message that was refused.
-    fn park_unhandled_refusal(&mut self, callback: &Queued) -> Result<(), StateError> {
+    pub(super) fn park_unhandled_refusal(&mut self, callback: &Queued) -> Result<(), StateError> {
         let message = &callback.message;
         let trigger = settings(self.rules, &message.handler).trigger.clone();
         let (Some(Trigger::Refusal(service, action)), Origin::Message { from, .. }, Ok(data)) =

@@ -5,13 +5,11 @@ use super::message::{Acknowledgement, Known, Letter, Parked, Tally, read_row, ta
 use super::{broadcast, inbox, outbox};
 use crate::backup::record::Record;
 use crate::entity::document::subject::Subject;
-use crate::entity::schemas::schema::BySchema;
 use crate::entity::schemas::schema_tests::CONTEXT;
 use crate::entity::write::context::Delta;
-use crate::entity::write::draft::{Draft, Stop};
-use crate::entity::write::effects::Rules;
 use crate::entity::write::machine;
 use crate::knobs;
+use crate::testing::Newest;
 use crate::testing::Rows;
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
@@ -21,7 +19,7 @@ use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
 use isx_protocol::parcel::{Content, Parcel};
 use isx_protocol::released::ApplyLevel;
 use isx_protocol::request::{Change, Condition, Write};
-use isx_protocol::schema::bundle::{Bundle, Ruleset, SchemaText};
+use isx_protocol::schema::bundle::{Bundle, SchemaText};
 
 const PARENT: &str = r#"service = "parent"
 fields.n.type = "integer"
@@ -29,22 +27,6 @@ child_relation.children = { service = "child", key = "key", on_delete = "cascade
 action = [{ name = "tell", on = ["patch"], to = "children", copy = { n = "n" } }]
 "#;
 const CHILD: &str = "service = 'child'\nfields.n.type = 'integer'\nparent_relation.parent.service = 'parent'";
-
-struct Newest(Ruleset);
-
-impl Rules for Newest {
-    fn level(&self) -> ApplyLevel {
-        ApplyLevel::CURRENT
-    }
-
-    fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
-        BySchema(&self.0).follow(draft)
-    }
-
-    fn receive(&self, from: &Position, body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
-        BySchema(&self.0).receive(from, body, draft)
-    }
-}
 
 fn rules() -> Newest {
     let text = |(service, text): (&str, &str)| SchemaText {
@@ -144,8 +126,11 @@ fn run(seed: u64, setting: u64) -> (BTreeMap<Position, Vec<Letter>>, usize) {
             };
             outbox::acknowledge(&known, ApplyLevel::CURRENT, &mut rows, &mut Delta::default()).unwrap();
         }
-        let is_own = |kind| kind == RowKind::Broadcast as u8 || kind == RowKind::Timer as u8;
-        let left = Vec::from_iter(rows.0.iter().filter(|(row, _)| is_own(split_row_key(row).unwrap().1)));
+        let is_own = |(_, kind, rest): (_, u8, bytes::Bytes)| {
+            kind == RowKind::Broadcast as u8
+                || kind == RowKind::Timer as u8 && rest != crate::entity::timers::timer::of_requests()
+        };
+        let left = Vec::from_iter(rows.0.iter().filter(|(row, _)| split_row_key(row).is_some_and(is_own)));
         if step >= 80 && left.is_empty() {
             return (received, pending);
         }

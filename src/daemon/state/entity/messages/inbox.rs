@@ -172,9 +172,13 @@ pub fn deliver(
             break;
         }
         delta.spans.begin_message(trace, parcel, number + 1, letter.as_ref());
-        let arrival = match &letter {
-            Some(letter) => arrival::arrive(&subject, (sender.clone(), letter), context, rules, state, delta)?,
-            None => Arrival::Apply,
+        let decided = letter
+            .as_mut()
+            .and_then(|letter| super::ending::unwrap(letter, &subject.head.lineage));
+        let arrival = match (decided, &letter) {
+            (Some(arrival), _) => arrival,
+            (None, Some(letter)) => arrival::arrive(&subject, (sender.clone(), letter), context, rules, state, delta)?,
+            (None, None) => Arrival::Apply,
         };
         if matches!(arrival, Arrival::Later) {
             delta.spans.abandon();
@@ -256,6 +260,8 @@ fn may_cause(letter: &Letter) -> bool {
         | Body::Answer { .. }
         | Body::Settlement(_)
         | Body::Refused { .. }
+        | Body::Withdrawn { .. }
+        | Body::ReplyTo { .. }
         | Body::Cancelled { .. } => false,
     }
 }

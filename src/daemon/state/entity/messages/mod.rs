@@ -1,5 +1,6 @@
 //! Messages between entities: sessions, outboxes, receipts and refusals.
 pub mod broadcast;
+mod ending;
 pub mod inbox;
 pub mod index_updates;
 pub mod message;

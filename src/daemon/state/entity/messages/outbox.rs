@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::broadcast;
+use super::ending;
 use super::index_updates::{self, PairRow, takes_updates};
 use super::message::*;
 use crate::entity::document::subject::Subject;
@@ -197,6 +198,9 @@ pub(crate) fn send(
         let number = partner.next;
         partner.next += 1;
         tally.outstanding += 1;
+        if subject.head.lineage.lacks_boundary(partner.session, number) {
+            subject.head_mut().lineage.note_boundary(partner.session, number);
+        }
         let (action, operation) = (body.action().to_owned(), body.reservation());
         let (depth, wall_ms) = (depth.saturating_add(1).min(DEPTH_WRITTEN_MAX), context.wall_ms);
         let place = shared.take(&body);
@@ -334,6 +338,7 @@ pub(crate) fn operate(
     to: &Position,
     action: ActivityAction,
     by: String,
+    rules: &dyn Rules,
     state: &dyn State,
 ) -> Result<(), Stop> {
     let from = draft.position;
@@ -365,26 +370,36 @@ pub(crate) fn operate(
         }
         ActivityAction::Park => partner.held = Some(Held { by, since_ms: wall_ms }),
         ActivityAction::Unpark => partner.held = None,
-        ActivityAction::Cancel { .. } | ActivityAction::Skip if pending.is_some() => {
+        ActivityAction::Cancel { .. } | ActivityAction::Skip | ActivityAction::SkipApplied { .. }
+            if pending.is_some() =>
+        {
             let text = format!("the update of {to} cannot be cancelled: the index would stay wrong");
             return draft.refuse(Code::BadRequest, text);
         }
-        ActivityAction::Cancel { .. } | ActivityAction::Skip => {
+        ActivityAction::Cancel { .. } | ActivityAction::Skip | ActivityAction::SkipApplied { .. } => {
             let first = partner.acked + 1;
             let number = match action {
-                ActivityAction::Cancel { number } => number,
+                ActivityAction::SkipApplied { number } | ActivityAction::Cancel { number } => number,
                 _ => first,
             };
             if number < first || number >= partner.next {
                 let text = format!("{from} has no message {number} outstanding for {to}");
                 return draft.refuse(Code::NoSuchMessage, text);
             }
-            let letter = Letter {
+            let mut letter = Letter {
                 depth: 1,
                 wall_ms,
                 returns: false,
-                body: Body::Cancelled { by },
+                body: Body::Cancelled { by: by.clone() },
             };
+            if !matches!(action, ActivityAction::SkipApplied { .. })
+                && draft.level.refuses_cancelled_messages()
+                && let Some(sent) = read_letter(from, to, number, state)?
+            {
+                letter.body = ending::withdrawn(sent.body, to, by, rules).or_else(|why| {
+                    draft.refuse(Code::NotAccepted, format!("message {number} of {from} to {to} {why}"))
+                })?;
+            }
             let row = outbox_row(from, to, number);
             let mut release = Release::new(from);
             release.row(row.clone(), state)?;
@@ -637,7 +652,7 @@ pub fn acknowledge(
             partner.closing = true;
         }
         Known::Forgotten => {
-            if partner.closing {
+            if partner.closing && !(partner.held.is_some() && level.keeps_holds()) {
                 state.put(row, None);
                 delta.pairs.push(PairNews {
                     from: from.clone(),
@@ -678,8 +693,12 @@ const _: () = assert!(2 * SENT_AGAIN_BYTES_MAX <= MADE_BYTES_MAX && SENT_AGAIN_M
 
 /// The session with a partner, or a new one: the receiver may have forgotten a session that ends.
 fn open_session(subject: &mut Subject, row: &[u8], state: &dyn State) -> Result<Partner, StateError> {
-    if let Some(partner) = read_row::<Partner>(row, state)?.filter(|partner| !partner.closing) {
-        return Ok(partner);
-    }
-    Ok(subject.open_session())
+    Ok(match read_row::<Partner>(row, state)? {
+        Some(partner) if !partner.closing => partner,
+        Some(Partner { held, .. }) if subject.level.keeps_holds() => Partner {
+            held,
+            ..subject.open_session()
+        },
+        _ => subject.open_session(),
+    })
 }

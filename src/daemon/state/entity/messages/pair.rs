@@ -29,7 +29,7 @@ pub fn view(from: &Position, to: &Position, state: &dyn State) -> Result<PairVie
         if number > partner.acked + 1 && bytes > LIST_BYTES_MAX {
             break;
         }
-        view.outstanding.push((number, letter.body));
+        view.outstanding.push((number, letter.body.unwrapped()));
     }
     Ok(view)
 }

@@ -12,10 +12,12 @@ use isx_protocol::schema::accept::Verdict;
 use isx_protocol::schema::{Accept, Document, Schema, index};
 use isx_protocol::timer;
 
+use super::ending;
 use super::message::{Letter, Outgoing, Parked};
 use super::{broadcast, outbox, refusals};
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers::arrival::{self, Arrival};
+use crate::entity::handlers::cancel;
 use crate::entity::handlers::results::Handling;
 use crate::entity::handlers::workflow;
 use crate::entity::pools::{settlement, tentative};
@@ -25,6 +27,7 @@ use crate::entity::write::draft::{Draft, Lasts, Stop, outcome};
 use crate::entity::write::effects::Rules;
 use crate::history::{events, recorder};
 use crate::rows::{State, StateError};
+use isx_protocol::schema::bundle::Ruleset;
 
 pub(super) fn origin(parcel: &Parcel, number: u64) -> Origin {
     Origin::Message {
@@ -99,7 +102,13 @@ pub(super) fn take(
     }
     let (caller, is_run) = (take_token(&mut letter.body), workflow::is_workflow(rules));
     let caller = caller.map(|token| (parcel.from.clone(), token));
-    if is_run {
+    let is_inherited = ending::is_inherited(&letter.body, &subject.head.lineage);
+    if is_inherited && let Body::Refused { reason, .. } = &mut letter.body {
+        *reason = isx_protocol::inbox::reason_text(&format!("{}: {reason}", ending::INHERITED));
+        recorder::record_refusal(subject, (sender, &letter), ending::INHERITED, context, state, delta);
+        return remember(subject, parcel, letter.body, rules, context, state, delta).map(|()| false);
+    }
+    if is_run && !matches!(arrival, Arrival::Refused(_)) {
         match Handling::new(subject, context, rules, state, delta).deliver_to_run((sender, &letter), caller.as_ref())? {
             Some(Ok(())) => return Ok(true),
             Some(Err(error)) => arrival = Arrival::Refused(error),
@@ -109,7 +118,11 @@ pub(super) fn take(
     let expires = subject.head.expires.is_some();
     let mut draft = subject.draft(context, letter.depth, state);
     // These are never refused: what became of the operation is the answer.
-    if tentative::receive(&parcel.from, &letter.body, rules, &mut draft)? {
+    let is_settled = match &arrival {
+        Arrival::Refused(error) => tentative::decline(&parcel.from, &letter.body, &error.text, &mut draft),
+        _ => tentative::receive(&parcel.from, &letter.body, rules, &mut draft)?,
+    };
+    if is_settled {
         let decided = draft.decided();
         let from = parcel.from.to_string();
         let how = How::Message { from, number };
@@ -117,12 +130,20 @@ pub(super) fn take(
             delta.history.describe(events::of_letter(sender, &letter));
         }
         subject.commit(decided, how, None, context, state, delta)?;
+        if is_inherited {
+            return Ok(true);
+        }
         call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
         if is_run {
             Handling::new(subject, context, rules, state, delta).report_reservation((sender, &letter))?;
         }
         return Ok(true);
     }
+    let is_family = |rules: &Ruleset| {
+        matches!(sender, Origin::Message { .. }) && rules.comes_from_family(parcel.from.parts().0, &letter.body)
+    };
+    draft.has_effect = !rules.ruleset().is_some_and(is_family);
+    let is_void = matches!((&arrival, &letter.body), (Arrival::Refused(_), Body::Reply { .. }));
     let decided = match arrival {
         Arrival::Refused(error) => Err(error.into()),
         _ => decide(&letter.body, parcel, expires, rules, &mut draft, state),
@@ -148,7 +169,9 @@ pub(super) fn take(
         && draft.document.is_none()
         && draft.sends.is_empty();
     let decided = decided.map(|()| draft.decided());
-    call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
+    if !is_void {
+        call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
+    }
     match outcome(decided)? {
         Ok(decided) => {
             let from = match parcel.session {
@@ -160,6 +183,7 @@ pub(super) fn take(
                 delta.history.describe(events::of_letter(sender, &letter));
             }
             subject.commit(decided, how, None, context, state, delta)?;
+            cancel::callbacks_of(subject, context, rules, state, delta)?;
             if let Some(why) = ignored {
                 let (action, error) = (letter.body.action(), WireError::new(NO_EFFECT, why));
                 tell(
@@ -182,7 +206,7 @@ pub(super) fn take(
             Ok(true)
         }
         // Of what it is told itself an entity does not complain: there is no end to that. That it was told is remembered.
-        Err(error) if matches!(letter.body, Body::Refused { .. } | Body::Cancelled { .. }) => {
+        Err(error) if is_void || matches!(letter.body, Body::Refused { .. } | Body::Cancelled { .. }) => {
             recorder::record_refusal(subject, (sender, &letter), &error.text, context, state, delta);
             remember(subject, parcel, letter.body, rules, context, state, delta)?;
             Ok(false)

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::tentative::{self, Reservation, SUMS, Sums};
+use super::tentative::{self, Reservation, Sums};
 use crate::budget::Budgeted;
 use crate::entity::document::packing::decode_head;
 use crate::entity::messages::message::read_row;
@@ -13,7 +13,6 @@ use crate::entity::timers::timer;
 use crate::entity::write::draft::Draft;
 use crate::entity::write::effects::Rules;
 use crate::rows::{State, StateError};
-use isx_protocol::codec;
 use isx_protocol::key::{KeyRange, Position, RowKind, row_key, split_row_key, work_key, work_start};
 use isx_protocol::schema::document::Document;
 use isx_protocol::shard_clock::ShardClock;
@@ -150,18 +149,7 @@ fn pools(holder: &Position, rules: &dyn Rules, state: &dyn State, page: &mut Led
         .as_ref()
         .map(|document| Document::parse(document).unwrap_or_else(|_| Document::empty()));
     let declared = rules.pools();
-    let mut known: Vec<(String, Sums)> = Vec::new();
-    let mut bad = None;
-    Draft::to_read(holder, state).scan(RowKind::Tentative, &[SUMS], &mut |rest, value| {
-        match codec::decode(value) {
-            Ok(sums) => known.push((String::from_utf8_lossy(&rest[1..]).into_owned(), sums)),
-            Err(error) => bad = Some(StateError::Malformed(format!("sums of {holder}: {error}"))),
-        }
-        ControlFlow::Continue(())
-    })?;
-    if let Some(error) = bad {
-        return Err(error);
-    }
+    let mut known = tentative::all_sums(&Draft::to_read(holder, state))?;
     for name in &declared {
         if fields.is_some() && !known.iter().any(|(known, _)| known == name) {
             known.push(((*name).to_owned(), Sums::default()));

@@ -121,6 +121,7 @@ pub(crate) fn reset(resource: &str, confirmed: i64, rules: &dyn Rules, draft: &m
         confirmed,
         ..sums(resource, draft)?
     };
+    draft.has_effect = true;
     store_sums(resource, sums, draft);
     Ok(start_period(resource, draft)?)
 }
@@ -238,10 +239,10 @@ fn period_rest(resource: &str) -> Vec<u8> {
     [b"p", resource.as_bytes()].concat()
 }
 
-fn sums(resource: &str, draft: &Draft<'_>) -> Result<Sums, StateError> {
+pub(crate) fn sums(resource: &str, draft: &Draft<'_>) -> Result<Sums, StateError> {
     Ok(read(draft, &sums_rest(resource))?.unwrap_or_default())
 }
 
-fn store_sums(resource: &str, sums: Sums, draft: &mut Draft<'_>) {
+pub(crate) fn store_sums(resource: &str, sums: Sums, draft: &mut Draft<'_>) {
     write(draft, &sums_rest(resource), (sums != Sums::default()).then_some(&sums));
 }

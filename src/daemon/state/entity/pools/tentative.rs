@@ -100,6 +100,12 @@ pub(crate) fn reserve(
     if requests.last == 0 {
         requests.last = draft.floors.reservations;
     }
+    if draft.level.has_number_generations() {
+        // A caller may still hold a number that was given out after the backup, or before the drop.
+        requests.last = requests
+            .last
+            .max(isx_protocol::generation::session_base(draft.context.change_at));
+    }
     requests.last += 1;
     requests.open += 1;
     let operation = Operation {
@@ -271,6 +277,26 @@ pub(crate) fn receive(
     Ok(true)
 }
 
+/// Answers a request that an operator has cancelled. False if the message is about something else.
+pub(crate) fn decline(from: &Position, body: &Body, why: &str, draft: &mut Draft<'_>) -> bool {
+    let answer = match *body {
+        Body::Reserve { operation, .. } => Body::Decided {
+            operation,
+            state: OperationState::Declined,
+            until_ms: 0,
+            reason: isx_protocol::inbox::reason_text(why),
+        },
+        Body::Settlement(Settlement::Refund { operation, amount, .. }) => Body::Settlement(Settlement::Refunded {
+            operation,
+            amount,
+            is_accepted: false,
+        }),
+        _ => return false,
+    };
+    draft.send(from.clone(), answer);
+    true
+}
+
 fn set_aside(
     requester: &Position,
     operation: u64,
@@ -400,7 +426,15 @@ pub(crate) fn check_pools(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<()
     let after = draft.after().cloned();
     // Read once for all pools, and only where something is set aside.
     let mut fields = None;
-    for resource in rules.pools() {
+    // A deleted entity also loses the pools that its schema no longer declares.
+    let clears_all = after.is_none() && rules.schema().is_some() && draft.level.keeps_lineage();
+    let stored = if clears_all { all_sums(draft)? } else { Vec::new() };
+    let pools = if clears_all {
+        Vec::from_iter(stored.iter().map(|(name, _)| name.as_str()))
+    } else {
+        rules.pools()
+    };
+    for resource in pools {
         let rest = sums_rest(resource);
         let Some(sums) = read::<Sums>(draft, &rest)? else {
             continue;
@@ -414,6 +448,9 @@ pub(crate) fn check_pools(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<()
                 return draft.refuse(Code::PoolInUse, text);
             }
             write::<Sums>(draft, &rest, None);
+            draft
+                .spent
+                .extend((sums.confirmed > 0).then(|| (resource.to_owned(), sums.confirmed)));
             if rules.level().has_pool_periods() {
                 settlement::start_period(resource, draft)?;
             }
@@ -438,6 +475,24 @@ pub(crate) fn check_pools(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<()
     }
 
     Ok(())
+}
+
+/// The sums of each pool that has any.
+pub(crate) fn all_sums(draft: &Draft<'_>) -> Result<Vec<(String, Sums)>, StateError> {
+    let mut rows = Vec::new();
+    draft.scan(RowKind::Tentative, &[SUMS], &mut |rest, value| {
+        rows.push((String::from_utf8_lossy(&rest[1..]).into_owned(), value.clone()));
+        ControlFlow::Continue(())
+    })?;
+    rows.into_iter()
+        .map(|(name, value)| Ok((name, decode(draft, &value)?)))
+        .collect()
+}
+
+/// The number of the requester's latest reservation, or 0.
+pub(crate) fn last_number(requester: &Position, state: &dyn crate::rows::State) -> Result<u64, StateError> {
+    let requests: Option<Requests> = read(&Draft::to_read(requester, state), &requests_rest())?;
+    Ok(requests.map_or(0, |requests| requests.last))
 }
 
 fn give_all_back(draft: &mut Draft<'_>) -> Result<(), StateError> {

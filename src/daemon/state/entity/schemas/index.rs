@@ -25,7 +25,7 @@ pub(crate) fn follow(
         let service = index::service_of(&schema.service, &field.name);
         for value in old.difference(&new) {
             let entry = index::entry_key(value, key_of(draft));
-            draft.send(Position::new(&service, &entry), Body::Delete);
+            draft.send_derived(Position::new(&service, &entry), Body::Delete);
         }
         let [old_fields, fields] = [before, after].map(|document| field.entry_fields(document?));
         let is_current = is_known && old_fields == fields;
@@ -33,7 +33,7 @@ pub(crate) fn follow(
             let version = next_version(draft.version, draft.context.change_at, draft.floors);
             let entry = Position::new(&service, &index::entry_key(value, key_of(draft)));
             let document = included::encode_entry((version, draft.context.wall_ms), fields.as_deref());
-            draft.send(entry, Body::Put { document });
+            draft.send_derived(entry, Body::Put { document });
         }
     }
 }

@@ -82,7 +82,7 @@ impl Rules for BySchema<'_> {
                 }
                 let to = Position::new(&child.service, &child.key);
                 let document = child.document;
-                draft.send(to, Body::Put { document });
+                draft.send_derived(to, Body::Put { document });
             }
         }
         let is_as_written = draft.depth > 0 || document.len() == fields && self.0.own.schema.children.is_empty();
@@ -134,6 +134,8 @@ impl Rules for BySchema<'_> {
             | Body::Timer { .. }
             | Body::Ask { .. }
             | Body::Answer { .. }
+            | Body::Withdrawn { .. }
+            | Body::ReplyTo { .. }
             | Body::Cancelled { .. } => receive_plainly(body, draft),
         }
     }
@@ -182,6 +184,14 @@ impl BySchema<'_> {
         after: Option<&Document>,
     ) -> Result<(), Stop> {
         let change = Transition { kind, before, after };
+        if draft.reinstates.is_some() {
+            let is_known = draft.revision == self.0.revision;
+            for send in self.0.relinks(&change, is_known) {
+                draft.send_derived(Position::new(&send.service, &send.key), send.body);
+            }
+            index::follow(&self.0.own.schema, is_known, before, after, draft);
+            return Ok(());
+        }
         let earlier = draft.sends.len();
         if draft.context.is_relinking {
             return self.record(draft, &change, true).map(drop);
@@ -246,6 +256,7 @@ impl BySchema<'_> {
         };
         for send in sends {
             let to = Position::new(&send.service, &send.key);
+            draft.has_effect |= !self.0.stays_in_family(&send.service, &send.body);
             if in_pages && send.key.is_empty() {
                 let relation = self.relation(&to)?.field.clone();
                 draft.broadcasts.push((
@@ -257,7 +268,7 @@ impl BySchema<'_> {
                     },
                 ));
             } else {
-                draft.send(to, send.body);
+                draft.send_derived(to, send.body);
             }
         }
         index::follow(&self.0.own.schema, is_known, change.before, change.after, draft);

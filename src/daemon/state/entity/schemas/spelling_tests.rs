@@ -184,5 +184,5 @@ fn every_kind_of_change_is_told_of() {
     let mut missing: Vec<&str> = names_of::<Change>().to_vec();
     let told: Vec<String> = told().iter().map(|told| format!("{:?}", told.change)).collect();
     missing.retain(|name| !told.iter().any(|told| told.starts_with(name)));
-    assert_eq!(missing, ["Put", "Post", "Delete", "PutFor", "PutUntil"]);
+    assert_eq!(missing, ["Put", "Post", "Delete", "PutFor", "PutUntil", "Reinstate"]);
 }

@@ -60,7 +60,7 @@ pub fn wanted(known: &[NamedTimer], schema: &Schema, document: &Document<'_>, wa
     all
 }
 
-fn has_same_time(one: &Timer, other: &Timer) -> bool {
+pub(crate) fn has_same_time(one: &Timer, other: &Timer) -> bool {
     fn ticks(schedule: &Schedule) -> Option<(&str, &str)> {
         match schedule {
             Schedule::Cron { expression, zone, .. } => Some((expression, zone)),
@@ -77,8 +77,8 @@ fn first_stage(timer: &Timer, wall_ms: u64) -> Stage {
     }
 }
 
-/// Drafts the change of an entity's list from `known` to `all`. Only declared timers may be new in it.
-pub(super) fn rewrite(known: &[NamedTimer], all: &[NamedTimer], draft: &mut Draft<'_>) {
+/// Drafts the change of an entity's list from `known` to `all`.
+pub(crate) fn rewrite(known: &[NamedTimer], all: &[NamedTimer], draft: &mut Draft<'_>) {
     if known == all {
         return;
     }
@@ -87,6 +87,10 @@ pub(super) fn rewrite(known: &[NamedTimer], all: &[NamedTimer], draft: &mut Draf
     }
     for new in all.iter().filter(|new| !known.contains(new)) {
         match new.stage {
+            Stage::Due(due_ms) if matches!(new.timer.schedule, Schedule::After(_)) => {
+                let left_ms = due_ms.saturating_sub(draft.context.wall_ms);
+                draft.set_timer(new.purpose(), Some(draft.context.shard_time_ms.saturating_add(left_ms)));
+            }
             Stage::Due(due_ms) => draft.set_timer(new.purpose(), Some(due_ms)),
             Stage::Unscheduled(_) => draft.set_timer(new.purpose(), Some(0)),
             Stage::Fired => {}

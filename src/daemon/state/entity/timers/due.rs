@@ -8,6 +8,7 @@ use crate::entity::pools::tentative;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft;
 use crate::entity::write::effects::Rules;
+use crate::entity::write::keys;
 use crate::entity::write::machine;
 use crate::history::events;
 use crate::rows::{State, StateError};
@@ -34,6 +35,11 @@ pub fn fire(
         return workflow::sweep(&timer.entity, context, state, delta);
     }
     let mut subject = Subject::load(timer.entity.clone(), rules, state)?;
+    if timer.what == super::timer::of_requests() {
+        keys::sweep(&mut subject, context, rules, state, delta)?;
+        subject.store(state, delta);
+        return Ok(());
+    }
     if timer.what == of_broadcast() {
         broadcast::advance(&mut subject, context, state, delta)?;
         subject.store(state, delta);
@@ -61,6 +67,7 @@ pub fn fire(
                 delta.history.describe(expiry_event(timer));
             }
             subject.commit(decided, How::Delete, None, context, state, delta)?;
+            cancel::callbacks_of(&mut subject, context, rules, state, delta)?;
         }
         // Something is in the way: its outbox is full, or others have reserved of it.
         Err(_) => {

@@ -4,6 +4,7 @@ use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::inbox::Origin;
 use isx_protocol::key::{Position, RowKind};
+pub use isx_protocol::reinstate::Stage;
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::timer::{Schedule, TIMERS_MAX, Timer};
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use crate::entity::write::effects::Rules;
 use crate::history::recorder;
 use crate::released;
 use crate::rows::{State, StateError};
+use isx_protocol::reinstate::SavedTimer;
 
 pub(crate) const TIMERS: u8 = b't';
 /// A timer whose entity has a full inbox or outbox is tried again after this. Unit: ms.
@@ -34,16 +36,6 @@ pub struct NamedTimer {
     pub timer: Timer,
     pub stage: Stage,
     pub is_declared: bool,
-}
-
-/// Times are in milliseconds since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
-    /// The leader has yet to compute the first tick after this time.
-    Unscheduled(u64),
-    Due(u64),
-    /// A declared timer stays in the list, so that later writes do not set it again.
-    Fired,
 }
 
 /// A timer of the wall clock that is due, with what its leader has computed.
@@ -65,6 +57,38 @@ pub fn list(entity: &Position, state: &dyn State) -> Result<Vec<NamedTimer>, Sta
     Ok(read_row(&list_row(entity), state)?.unwrap_or_default())
 }
 
+impl From<SavedTimer> for NamedTimer {
+    fn from(
+        SavedTimer {
+            timer,
+            stage,
+            is_declared,
+        }: SavedTimer,
+    ) -> Self {
+        Self {
+            timer,
+            stage,
+            is_declared,
+        }
+    }
+}
+
+impl From<NamedTimer> for SavedTimer {
+    fn from(
+        NamedTimer {
+            timer,
+            stage,
+            is_declared,
+        }: NamedTimer,
+    ) -> Self {
+        Self {
+            timer,
+            stage,
+            is_declared,
+        }
+    }
+}
+
 impl NamedTimer {
     /// The rest of its work row.
     pub fn purpose(&self) -> Bytes {
@@ -76,7 +100,7 @@ impl NamedTimer {
     }
 }
 
-pub(super) fn drafted(draft: &Draft<'_>) -> Result<Vec<NamedTimer>, StateError> {
+pub(crate) fn drafted(draft: &Draft<'_>) -> Result<Vec<NamedTimer>, StateError> {
     let Some(value) = draft.row(RowKind::Queued, &[TIMERS])? else {
         return Ok(Vec::new());
     };
@@ -186,6 +210,33 @@ pub(crate) fn follow(schema: &Schema, document: &Document<'_>, draft: &mut Draft
     let wanted = declared::wanted(&known, schema, document, draft.context.wall_ms);
     declared::rewrite(&known, &wanted, draft);
     Ok(())
+}
+
+/// The timers that an undo of the next change gives back. A timer whose message a delete removes counts as pending.
+pub(crate) fn before_change(
+    entity: &Position,
+    is_delete: bool,
+    state: &dyn State,
+) -> Result<Vec<NamedTimer>, StateError> {
+    let mut all = list(entity, state)?;
+    for message in if is_delete {
+        queue::cancel::timer_messages(entity, state)?
+    } else {
+        Vec::new()
+    } {
+        if let Origin::Timer { name, due_ms } = message.origin
+            && all.len() < 2 * TIMERS_MAX
+            && all.iter().all(|known| known.timer.name != name)
+        {
+            let timer = Timer::new(&name, Schedule::At(due_ms)).sending(&message.handler, message.data);
+            all.push(NamedTimer {
+                timer,
+                stage: Stage::Due(due_ms),
+                is_declared: false,
+            });
+        }
+    }
+    Ok(all)
 }
 
 /// Cancels all timers of an entity that was deleted.
@@ -300,6 +351,9 @@ pub fn fire(
             }
             Arrival::Queued => {}
             Arrival::Apply | Arrival::Refused(_) => to_apply = Some((origin, letter, arrival)),
+        }
+        if subject.level.keeps_lineage() && !queue::workflow::is_workflow(rules) {
+            subject.head_mut().lineage.note_tick(&named.timer.name, due_ms, false);
         }
     }
     let mut all = list(entity, state)?;

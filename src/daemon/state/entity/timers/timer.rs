@@ -38,6 +38,11 @@ pub(crate) fn of_journal() -> Bytes {
     Bytes::from_static(&[JOURNAL])
 }
 
+/// The removal of the entity's expired requests.
+pub fn of_requests() -> Bytes {
+    Bytes::from_static(&[REQUESTS])
+}
+
 /// The end of what was set aside for an operation.
 pub(crate) fn of_operation(requester: &Position, operation: u64) -> Bytes {
     let mut what = vec![OPERATION];
@@ -102,3 +107,4 @@ const NAMED: u8 = 3;
 const NAMED_WALL: u8 = 4;
 const CALL: u8 = 5;
 const JOURNAL: u8 = 6;
+const REQUESTS: u8 = 7;

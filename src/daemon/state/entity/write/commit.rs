@@ -14,8 +14,11 @@ use crate::rows::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
 
+use crate::entity::document::lineage::Predecessor;
 use crate::entity::handlers::{cancel, workflow};
 use crate::entity::messages::broadcast;
+use crate::entity::pools::tentative;
+use crate::history::row::Reversal;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 
@@ -35,6 +38,9 @@ pub(crate) struct Decided {
     depth: u8,
     /// Whether a delete has to remove the messages of timers from the inbox. A handler's results do that themselves.
     clears_inbox: bool,
+    has_effect: bool,
+    reinstates: Option<u64>,
+    spent: Vec<(String, i64)>,
 }
 
 impl Draft<'_> {
@@ -53,6 +59,9 @@ impl Draft<'_> {
             timers: self.timers,
             depth: self.depth,
             clears_inbox: self.level.has_lasting_timers() && !self.is_handler,
+            has_effect: (self.has_effect || self.is_handler) && !self.is_run,
+            reinstates: self.reinstates,
+            spent: self.spent,
         }
     }
 }
@@ -71,7 +80,33 @@ impl Subject {
         let deletes_entity =
             decided.document == Some(None) && isx_protocol::schema::index::parts(self.position.parts().0).is_none();
         let sends = (decided.sends.iter()).chain(decided.broadcasts.iter().map(|(_, sent)| sent));
-        let entry = delta.history.begin(self, &decided.document, sends, state)?;
+        let mut entry = delta.history.begin(self, &decided.document, sends, state)?;
+        let keeps_lineage =
+            self.level.keeps_lineage() && isx_protocol::schema::index::parts(self.position.parts().0).is_none();
+        if let Some(entry) = entry.as_mut().filter(|_| keeps_lineage && decided.document.is_some()) {
+            let timers = schedule::list_row(&self.position);
+            let replaces_timers = deletes_entity || decided.rows.iter().any(|(row, _)| *row == timers);
+            let timers = replaces_timers
+                .then(|| schedule::before_change(&self.position, deletes_entity, state))
+                .transpose()?;
+            entry.note_reversal(Reversal {
+                has_effect: decided.has_effect,
+                timers,
+            });
+        }
+        if keeps_lineage
+            && self.head.version > 0
+            && !self.head.exists
+            && decided.reinstates.is_none()
+            && matches!(decided.document, Some(Some(_)))
+        {
+            let (session, reservation) = (self.head.sessions, tentative::last_number(&self.position, state)?);
+            self.head.lineage.predecessor = (session > 0).then(|| Predecessor {
+                session,
+                reservation,
+                boundaries: Vec::new(),
+            });
+        }
         if let Some(document) = decided.document {
             // A watcher that follows the entity's changes would not hear of this one.
             assert!(
@@ -103,6 +138,20 @@ impl Subject {
             let old = std::mem::replace(&mut head.expires, expires);
             head.schema = decided.schema.unwrap_or_default();
             head.how = how;
+            if keeps_lineage {
+                let (version, lineage) = (head.version, &mut head.lineage);
+                lineage.effect = decided
+                    .has_effect
+                    .then_some((version, context.wall_ms))
+                    .or(lineage.effect);
+                if let Some(target) = decided.reinstates.filter(|_| head.exists) {
+                    lineage.spent.retain(|(delete, ..)| *delete <= target);
+                }
+                decided
+                    .spent
+                    .into_iter()
+                    .for_each(|(pool, amount)| lineage.note_spent(version, pool, amount));
+            }
             let change = Version {
                 request,
                 ..past::current(head)
@@ -139,7 +188,7 @@ impl Subject {
         if deletes_entity {
             schedule::clear(&self.position, state, delta)?;
             if decided.clears_inbox {
-                cancel::timers_of(&self.position, context, state, delta)?;
+                cancel::timers_of(self, context, state, delta)?;
             }
         }
         if has_tally {

@@ -15,8 +15,10 @@ use crate::entity::messages::outbox::acknowledge;
 use crate::entity::messages::tests::check_kept;
 use crate::entity::schemas::schema::BySchema;
 use crate::entity::write::context::Delta;
+use crate::entity::write::effects::Rules;
 use crate::limits::{MADE_BYTES_MAX, OUTBOX_ENTITY_BYTES_MAX};
 use crate::rows::State;
+use crate::testing::Newest;
 use crate::testing::Rows;
 use crate::testing::worst_cases::*;
 use isx_protocol::activity::{Body, Returned};
@@ -47,6 +49,7 @@ fn kind<T: Serialize>(value: &T) -> u8 {
 fn no_change_makes_more_than_its_bound() {
     let ruleset = rules();
     let rules = BySchema(&ruleset);
+    let newest = Newest(crate::testing::worst_cases::rules());
     let (mut seen, mut made_most) = (BTreeSet::new(), BTreeMap::new());
     for (what, children, change) in worst() {
         seen.insert(kind(&change));
@@ -56,7 +59,12 @@ fn no_change_makes_more_than_its_bound() {
             park(&mut rows, 300);
         }
         let given = change.size() + DOCUMENT_BYTES_MAX;
-        let told = match run(&mut rows, &rules, 2, change).expect("rows") {
+        let rules: &dyn Rules = if matches!(change, Change::Reinstate(_)) {
+            &newest
+        } else {
+            &rules
+        };
+        let told = match run(&mut rows, rules, 2, change).expect("rows") {
             Ok(made) => {
                 // Each child has a key of its own; all else is a few times what there was and what came.
                 assert!(made <= 10 * given + children * 2_000, "{what}: {made} bytes of {given}");
@@ -230,6 +238,19 @@ fn a_parcel_makes_no_more_than_its_bound() {
             returned: Some(Box::new(Returned::Put { document: object() })),
         },
         Body::Cancelled { by: name.clone() },
+        Body::Withdrawn {
+            by: name.clone(),
+            message: Some(Box::new(Returned::Put { document: object() })),
+        },
+        Body::ReplyTo {
+            session: 1,
+            number: 1,
+            reply: Some(Box::new(Returned::Reply {
+                action: name.clone(),
+                params: object(),
+                reply: object(),
+            })),
+        },
         Body::Reply {
             action: name.clone(),
             params: object(),

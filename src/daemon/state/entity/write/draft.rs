@@ -53,6 +53,12 @@ pub struct Draft<'a> {
     pub(crate) is_handler: bool,
     /// A run's change cannot be refused, so its one timer may exceed the entity's limit.
     pub(crate) is_run: bool,
+    /// An undo cannot take the change back: it exchanges a message outside the entity's family, reserves, or resets a pool.
+    pub(crate) has_effect: bool,
+    /// The change puts the entity back to this version, and runs no action.
+    pub(crate) reinstates: Option<u64>,
+    /// The confirmed amounts that a delete removes.
+    pub(crate) spent: Vec<(String, i64)>,
     /// Messages for all children of a relation, to be sent in pages.
     pub(crate) broadcasts: Vec<(String, Outgoing)>,
     /// The change links a child that is older than the waiting broadcasts, and so gets them.
@@ -116,6 +122,9 @@ impl<'a> Draft<'a> {
             floors: Floors::default(),
             is_handler: false,
             is_run: false,
+            has_effect: false,
+            reinstates: None,
+            spent: Vec::new(),
             opened: Vec::new(),
             timers: Vec::new(),
             rows: BTreeMap::new(),
@@ -165,6 +174,12 @@ impl<'a> Draft<'a> {
 
     /// Records a message. Where several bring the same, the same body is given to all of them: it is written once.
     pub fn send(&mut self, to: Position, body: impl Into<Arc<Body>>) {
+        self.has_effect = true;
+        self.send_derived(to, body);
+    }
+
+    /// The same for a message that an undo can take back, because it only keeps an index, a link or a child up to date.
+    pub(crate) fn send_derived(&mut self, to: Position, body: impl Into<Arc<Body>>) {
         self.sends.push(Outgoing {
             to,
             body: body.into(),

@@ -141,6 +141,8 @@ pub fn receive_plainly(body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
         | Body::Cancelled { .. }
         | Body::Decided { .. }
         | Body::Reply { .. }
+        | Body::Withdrawn { .. }
+        | Body::ReplyTo { .. }
         | Body::Answer { .. } => {}
         Body::Detach { .. }
         | Body::Call { .. }

@@ -14,10 +14,12 @@ use super::context::{Context, Delta};
 use super::draft::{self, Draft, Lasts, Stop, patched};
 use super::effects::Rules;
 use super::parts;
+use super::{keys, reinstate};
 use crate::entity::document::head::{Head, Remembered};
 use crate::entity::document::packing::{decode_current, decode_head};
 use crate::entity::document::past;
 use crate::entity::document::subject::Subject;
+use crate::entity::handlers::cancel;
 use crate::entity::handlers::{arrival, operate, view};
 use crate::entity::messages::message::read_row;
 use crate::entity::messages::outbox;
@@ -98,11 +100,11 @@ pub fn apply(
         widen(subject.head_mut(), known.shard_time_ms / BUCKET_MS);
     }
     remember(
-        subject.head_mut(),
+        &mut subject,
         known,
         is_pinned,
         sent,
-        &position,
+        keys::window_ms(rules),
         is_answered,
         state,
     );
@@ -122,7 +124,7 @@ pub fn apply(
 }
 
 /// Makes the change, and returns its messages. A refusal changes nothing.
-fn perform(
+pub(crate) fn perform(
     write: &Write,
     subject: &mut Subject,
     context: Context,
@@ -133,7 +135,9 @@ fn perform(
     let mut draft = subject.draft(context, 0, state);
     draft.id = write.id;
     draft.kind = match &write.change {
-        Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Post(_) => Some(ChangeKind::Put),
+        Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Reinstate(_) | Change::Post(_) => {
+            Some(ChangeKind::Put)
+        }
         Change::Patch(_) => Some(ChangeKind::Patch),
         Change::Delete => Some(ChangeKind::Delete),
         Change::Send { .. } | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => None,
@@ -150,7 +154,9 @@ fn perform(
     {
         delta.history.describe(event);
     }
-    Ok(subject.commit(decided, How::of(&write.change), Some(write.id), context, state, delta)?)
+    let sent = subject.commit(decided, How::of(&write.change), Some(write.id), context, state, delta)?;
+    cancel::callbacks_of(subject, context, rules, state, delta)?;
+    Ok(sent)
 }
 
 /// The response to a write that is still remembered, or else `refusal`. It applies nothing.
@@ -325,7 +331,7 @@ fn decide(
             because,
         } => {
             let by = format!("{by}: {because}");
-            return outbox::operate(draft, with, *action, by, state);
+            return outbox::operate(draft, with, *action, by, rules, state);
         }
         Change::Reindex { field, indexed, stale } => {
             crate::entity::schemas::derived::resend(rules, field, *indexed, stale, before.updated_ms, draft)?;
@@ -337,6 +343,7 @@ fn decide(
         }
         Change::Commit(commit) => return draft_commit(commit, rules, draft, state),
         Change::Inbox(_) => return Ok(()),
+        Change::Reinstate(saved) => return reinstate::draft_saved(saved, &before.lineage, rules, draft),
     }
     follow(rules, draft, state)
 }
@@ -447,7 +454,7 @@ pub const BUCKET_MS: u64 = REQUEST_DEDUP.as_millis() / 2;
 
 /// Requests of a bucket are forgotten when the one two further on begins: each is kept for one to one and a half times
 /// `REQUEST_DEDUP`.
-fn first_that_counts(now_ms: u64) -> u64 {
+pub(crate) fn first_that_counts(now_ms: u64) -> u64 {
     (now_ms / BUCKET_MS).saturating_sub(2)
 }
 
@@ -469,8 +476,11 @@ fn remembered(
         let has_expired = !level.remembers_expired_requests() && !bucket_counts(known.shard_time_ms / BUCKET_MS, now);
         return Ok((!has_expired).then_some(*known));
     }
-    for bucket in buckets(head, now) {
-        let row = request_row(position, bucket, id);
+    let own = (head.lineage.has_keys && id.is_own_key()).then(|| keys::row(position, id));
+    for row in own
+        .into_iter()
+        .chain(buckets(head, now).map(|bucket| request_row(position, bucket, id)))
+    {
         if let Some(value) = state.get(&row)? {
             let known = codec::decode(&value);
             return known
@@ -495,15 +505,16 @@ pub(crate) fn widen(head: &mut Head, bucket: u64) {
 }
 
 fn remember(
-    head: &mut Head,
+    subject: &mut Subject,
     known: Remembered,
     is_pinned: bool,
     sent: &[Sent],
-    position: &Position,
+    window_ms: u64,
     is_answered: &dyn Fn(RequestId) -> bool,
     state: &mut dyn State,
 ) {
-    let now = known.shard_time_ms;
+    let (now, position) = (known.shard_time_ms, &subject.position.clone());
+    let head = subject.head_mut();
     if is_pinned {
         state.put(
             request_row(position, now / BUCKET_MS, known.id),
@@ -518,18 +529,21 @@ fn remember(
     // What made the current version stays, however old: the entity's history tells of it.
     let version = head.version;
     let is_maker = |old: &Remembered| past::makes(old, version);
-    head.requests
-        .retain(|old| bucket_counts(old.shard_time_ms / BUCKET_MS, now) || is_maker(old));
+    head.requests.retain(|old| {
+        bucket_counts(old.shard_time_ms / BUCKET_MS, now) || is_maker(old) || keys::is_kept(old, now, window_ms)
+    });
     if head.requests.len() == knobs::head_requests_max() {
         let oldest = usize::from(is_maker(&head.requests[0]));
         let old = head.requests.remove(oldest);
-        if !is_answered(old.id) {
+        if keys::is_kept(&old, now, window_ms) {
+            keys::keep(&old, subject, window_ms, state);
+        } else if !is_answered(old.id) {
             let bucket = old.shard_time_ms / BUCKET_MS;
             state.put(request_row(position, bucket, old.id), Some(codec::encode(&old)));
             widen(head, bucket);
         }
     }
-    head.requests.push(known);
+    subject.head.requests.push(known);
 }
 
 pub(crate) fn request_bucket(position: &Position, bucket: u64) -> Bytes {
@@ -604,6 +618,10 @@ fn digest(write: &Write) -> u32 {
         Change::Reindex { field, indexed, stale } => {
             sent = codec::encode(&(field, indexed, stale));
             (9, &sent)
+        }
+        Change::Reinstate(saved) => {
+            sent = codec::encode(saved);
+            (13, &sent)
         }
     };
     let condition = codec::encode(&write.condition);

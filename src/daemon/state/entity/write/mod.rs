@@ -3,8 +3,10 @@ pub(crate) mod commit;
 pub mod context;
 pub mod draft;
 pub mod effects;
+pub mod keys;
 pub mod machine;
 pub(crate) mod parts;
+pub mod reinstate;
 pub mod spans;
 
 #[cfg(test)]

@@ -195,7 +195,7 @@ impl<'h, 'a> Running<'h, 'a> {
         self.change_inbox(|inbox, front, handling| match front {
             Some(front) if is_own(&front) => inbox.pop(&front, handling.state).map(drop),
             // The service had handlers for a while, and one of their messages is still ahead.
-            Some(_) => cancel::remove_all(inbox, is_own, handling.state),
+            Some(_) => cancel::remove_all(inbox, is_own, handling.state).map(drop),
             None => Ok(()),
         })
     }
