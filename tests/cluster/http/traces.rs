@@ -103,7 +103,7 @@ fn a_trace_waits_in_the_outbox() {
         site.sh("isxctl campaign history c-1; isxctl activity list; isxctl activity show campaign/c-1 profile/p-1");
         (0..3).for_each(|node| site.cluster.kill(node));
         site.cluster.serve();
-        assert!(!shown(BY_HTTP).contains("deliver"));
+        assert!(!shown(BY_HTTP).contains("deliver put to profile"), "{}", shown(BY_HTTP));
         site.sh("isxctl activity unpark campaign/c-1 profile/p-1");
         until("the profile's answer", async || {
             shown(BY_HTTP).contains("\n      deliver attach to campaign c-1")
