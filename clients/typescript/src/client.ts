@@ -3,9 +3,11 @@ import type { Commit, HandlerCall } from "./commit.js";
 import type { EntityType } from "./entities.js";
 import type { IsxError, UnknownOutcome } from "./errors.js";
 import { copy } from "./handling.js";
+import * as jobs from "./jobs.js";
 import { type JsonObject, shaped } from "./json.js";
 import type { CallOptions, ClientOptions, ReadOptions, RequestOptions, StartOptions } from "./options.js";
-import type { Cluster, Entity, RunState, RunStatus, Written } from "./results.js";
+import { checkNames } from "./requests.js";
+import type { Cluster, Entity, Job, RunState, RunStatus, SkippedEntity, Written } from "./results.js";
 import { RunHandle } from "./runs.js";
 import { Service } from "./service.js";
 import { Settings } from "./settings.js";
@@ -90,6 +92,33 @@ export class Client {
   ): AsyncGenerator<RunStatus<Result>, void> {
     const runs = this.service<RunStatus<Result>>(nameOf(workflow));
     for await (const { key, document } of runs.list({ where: state && { state } })) yield { ...document, key };
+  }
+
+  /** Reads a job by its id. */
+  async job(id: string): Promise<Job> {
+    return jobs.read(this.#transport, id);
+  }
+
+  /** Waits until a job is over, and returns it. Check its `state` and `skipped`. */
+  async waitForJob(id: string, options: { signal?: AbortSignal } = {}): Promise<Job> {
+    checkNames(options, ["signal"]);
+    return jobs.wait(this.#transport, id, options.signal);
+  }
+
+  /** Pauses, resumes or cancels a job. A running job first finishes its page. */
+  async controlJob(id: string, action: "pause" | "resume" | "cancel"): Promise<Job> {
+    return jobs.control(this.#transport, id, action);
+  }
+
+  /** Starts a job that takes back the changes of an ended one. The services must keep history. */
+  async undoJob(id: string, options: Pick<RequestOptions, "idempotencyKey"> = {}): Promise<Job> {
+    checkNames(options, ["idempotencyKey"]);
+    return jobs.start(this.#transport, { undo: id }, options.idempotencyKey);
+  }
+
+  /** The first 10,000 entities that a job has skipped, each with its reason. */
+  async skippedByJob(id: string): Promise<SkippedEntity[]> {
+    return jobs.skipped(this.#transport, id);
   }
 
   /** Retries a write under its idempotency key. Nine minutes after the first attempt, it stays unknown. */

@@ -27,7 +27,7 @@ export interface ReadOptions {
 }
 
 export interface RequestOptions {
-  /** Within ten minutes, the same write under the same key takes effect once. Default: a random key. */
+  /** For a day, the same write under the same key takes effect once. Default: a random key. */
   idempotencyKey?: string;
   /** Wait up to this long (1 to 60) for the outcome of messages and reservations. */
   waitSeconds?: number;
@@ -37,7 +37,7 @@ export interface RequestOptions {
 }
 
 export interface CallOptions {
-  /** Within ten minutes, the same call under the same key is queued once. Default: a random key. */
+  /** For a day, the same call under the same key is queued once. Default: a random key. */
   idempotencyKey?: string;
   /** Wait up to this long (0 to 50) for the reply. Default: 20. With `invoke` it has no upper limit. */
   waitSeconds?: number;
@@ -102,6 +102,21 @@ export interface PatchOptions extends PostOptions, DeleteOptions {}
 
 export interface PutOptions extends PatchOptions {
   ifAbsent?: boolean;
+}
+
+export interface Selection {
+  /** As in `Query`, but no field needs an index. */
+  where?: JsonObject | readonly Condition[];
+  prefix?: string;
+}
+
+export interface JobOptions extends Selection {
+  /** Selects every entity of the service. A job needs this, `where` or `prefix`. */
+  all?: boolean;
+  /** Entities per second. Default: 10,000. */
+  rate?: number;
+  /** The same job under the same key starts once. Default: a random key. */
+  idempotencyKey?: string;
 }
 
 export interface Query extends ReadOptions {

@@ -13,8 +13,9 @@ export const MAX_ITEMS = 1000;
 export const MAX_BODY_BYTES = 1 << 20;
 export const REQUEST_OPTIONS = ["idempotencyKey", "waitSeconds", "dryRun", "traceparent"] as const;
 
-// isx remembers a write for ten minutes. A later retry could take effect twice.
+// isx remembers the keys of this library for ten minutes.
 const RETRY_MS = 540_000;
+const TIMED_ID = 0x6973c2n;
 const TRACEPARENT = /^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]{0,200})?$/;
 
 /** JavaScript callers have no type checker, and a misspelt condition must not be ignored. */
@@ -45,14 +46,18 @@ export function withQuery(path: string, parameters: JsonObject): string {
   return pairs.length > 0 ? `${path}?${pairs.join("&")}` : path;
 }
 
-export function queryParameters(query: Query): JsonObject {
-  checkNames(query, ["where", "sort", "prefix", "fromKey", "toKey", "fields", "indexOnly", "limit", "cursor"]);
-  const { where = [], sort, prefix, fromKey, toKey, fields, indexOnly, limit, cursor } = query;
+export function predicates(where: Query["where"] = []): string[] {
   const conditions: Condition[] = Array.isArray(where)
     ? where
     : Object.entries(where).map(([path, value]) => [path, "=", value]);
+  return conditions.map(predicate);
+}
+
+export function queryParameters(query: Query): JsonObject {
+  checkNames(query, ["where", "sort", "prefix", "fromKey", "toKey", "fields", "indexOnly", "limit", "cursor"]);
+  const { where, sort, prefix, fromKey, toKey, fields, indexOnly, limit, cursor } = query;
   return {
-    where: conditions.map(predicate),
+    where: predicates(where),
     sort: sort?.toString() || undefined,
     prefix,
     from: fromKey,
@@ -71,7 +76,7 @@ export function writeRequest<T>(
   options: PutOptions,
   decode: (answer: Answer, key: string) => T,
 ): Request<T> {
-  const { idempotencyKey: key = randomKey(), waitSeconds = 0, dryRun, ttlSeconds, ifVersion, ifAbsent } = options;
+  const { idempotencyKey: key = newKey(), waitSeconds = 0, dryRun, ttlSeconds, ifVersion, ifAbsent } = options;
   if (typeof key !== "string" || !/^(?![ "])[ -~]{1,255}(?<![ "])$/.test(key)) {
     throw new RangeError(
       "idempotencyKey must be 1 to 255 printable ASCII characters, with no space or quote at either end",
@@ -86,6 +91,8 @@ export function writeRequest<T>(
     "content-type": kind,
     ...traceHeader(options.traceparent ?? ""),
   };
+  // The cluster then does not judge the key's age by this machine's clock.
+  if (options.idempotencyKey === undefined) headers["isx-fresh-key"] = "?1";
   if (ifVersion !== undefined) headers["if-match"] = `"${BigInt(ifVersion)}"`;
   if (ifAbsent) headers["if-none-match"] = "*";
   if (waitSeconds) headers.prefer = `wait=${waitSeconds}`;
@@ -153,8 +160,13 @@ function traceHeader(traceparent: string): Record<string, string> {
   return TRACEPARENT.test(traceparent) ? { traceparent } : {};
 }
 
-/** A key in the form of a request id stays the same write if the token changes between attempts. */
-function randomKey(): string {
+/**
+ * A request id that starts with its time, so that the cluster refuses it once it may have forgotten it.
+ * Unlike another key, it names the same write if the token changes between attempts.
+ */
+function newKey(): string {
   const digits = "0123456789abcdefghjkmnpqrstvwxyz";
-  return `r-${Array.from(randomBytes(26), (byte, at) => digits[byte & (at < 25 ? 0b11111 : 0b11100)]).join("")}`;
+  const id = (BigInt(Math.floor(Date.now() / 1000)) << 88n) | (randomBytes(8).readBigUInt64BE() << 24n) | TIMED_ID;
+  const text = (id << 2n).toString(32).padStart(26, "0");
+  return `r-${text.replace(/./g, (digit) => digits[parseInt(digit, 32)]!)}`;
 }

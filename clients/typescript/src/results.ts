@@ -288,3 +288,29 @@ export interface JournalEntry extends JsonObject {
   id?: string;
   name?: string;
 }
+
+/** A job at one moment. Of the `matched` entities, each was `changed`, `skipped`, or needed no change. */
+export interface Job {
+  id: string;
+  kind: string;
+  object: string;
+  state: "running" | "paused" | "done" | "failed" | "cancelled";
+  by: string;
+  started: string;
+  ended: string | null;
+  rate: number;
+  scanned: number;
+  matched: number;
+  changed: number;
+  skipped: number;
+  /** Why it has failed, or what it waits for. */
+  detail: string;
+}
+
+export interface SkippedEntity {
+  /** `SERVICE/KEY`. */
+  entity: string;
+  /** The kind of reason, which `detail` explains. */
+  state: string;
+  detail: string;
+}

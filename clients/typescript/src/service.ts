@@ -17,16 +17,19 @@ import {
   unknownOutcome,
 } from "./errors.js";
 import type { Answer } from "./http.js";
+import * as jobs from "./jobs.js";
 import { type JsonObject, parse, shaped, stringify } from "./json.js";
 import type {
   CallOptions,
   DeleteOptions,
+  JobOptions,
   PatchOptions,
   PostOptions,
   PutOptions,
   Query,
   ReadOptions,
   RequestOptions,
+  Selection,
   SubmitOptions,
   TimelineQuery,
   VersionWatchOptions,
@@ -54,6 +57,7 @@ import type {
   Entity,
   History,
   Inbox,
+  Job,
   LedgerItem,
   Messages,
   Page,
@@ -89,6 +93,16 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   async getMany(keys: readonly string[], options: ReadOptions = {}): Promise<(Entity<D> | null)[]> {
     const names = keys.map((key) => `${this.name}/${key}`);
     return getMany(this.#transport, names, options);
+  }
+
+  /** Counts the matching entities. It needs no index, and reads every entity that has the prefix. */
+  async count(selection: Selection = {}): Promise<number> {
+    return jobs.count(this.#transport, this.name, selection);
+  }
+
+  /** Starts a job that applies a commit to each matching entity once. */
+  async commitWhere(commit: Commit, options: JobOptions): Promise<Job> {
+    return jobs.commitWhere(this.#transport, this.name, commit, options);
   }
 
   /** Reads one page of a query, with at most `limit` entities (default 100). */

@@ -26,13 +26,16 @@ from ._fake import FakeEntity
 from ._flow import Flow, Map, Operation, Workflow
 from ._handling import HandlerEntity, HandlerMessage, Refuse, TimerTick
 from ._history import Excerpt, FieldChange, SentMessage, TimelineEntry, TimelinePage, TimerChange
+from ._jobs import Job, JobAction, SkippedEntity
 from ._json import Number, Object, dumps
 from ._options import (
     CallOptions,
     ClientOptions,
+    JobOptions,
     PutOptions,
     Query,
     RequestOptions,
+    Selection,
     SubmitOptions,
     TimelineQuery,
     VersionWatchOptions,
@@ -102,6 +105,9 @@ __all__ = [
     "InvalidDocument",
     "InvalidRequest",
     "IsxError",
+    "Job",
+    "JobAction",
+    "JobOptions",
     "LedgerItem",
     "Map",
     "Message",
@@ -129,8 +135,10 @@ __all__ = [
     "RunState",
     "RunStatus",
     "SchemaRefused",
+    "Selection",
     "SentMessage",
     "Service",
+    "SkippedEntity",
     "StepContext",
     "StepFailed",
     "SubmitOptions",

@@ -13,6 +13,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, cast, overload
 
 from msgspec import convert, structs
 
+from . import _jobs
 from ._bulk import Batch, get_many
 from ._calls import POLL_SECONDS, AsyncCallHandle, check_wait, with_reply_type
 from ._commit import Commit, HandlerCall
@@ -32,14 +33,17 @@ from ._errors import (
 from ._flow import Workflow
 from ._history import TimelineEntry, TimelinePage, decode_timeline, time_text, version_text
 from ._http import Answer
+from ._jobs import Job, JobAction, SkippedEntity
 from ._json import Object
 from ._models import from_json
 from ._options import (
     CallOptions,
     ClientOptions,
+    JobOptions,
     PutOptions,
     Query,
     RequestOptions,
+    Selection,
     SubmitOptions,
     TimelineQuery,
     VersionWatchOptions,
@@ -134,6 +138,21 @@ class AsyncClient:
         async for entity in service.list(where={"state": state} if state else {}):
             yield status_of(entity.key, entity.document)
 
+    async def job(self, job: str) -> Job:
+        return await _jobs.read(self._transport, job)
+
+    async def wait_for_job(self, job: str, *, wait: float = math.inf) -> Job:
+        return await _jobs.wait(self._transport, job, check_wait(wait))
+
+    async def control_job(self, job: str, action: JobAction) -> Job:
+        return await _jobs.control(self._transport, job, action)
+
+    async def undo_job(self, job: str, *, idempotency_key: str | None = None) -> Job:
+        return await _jobs.start(self._transport, {"undo": job}, idempotency_key)
+
+    async def skipped_by_job(self, job: str) -> list[SkippedEntity]:
+        return await _jobs.skipped(self._transport, job)
+
     async def resolve(self, unknown: UnknownOutcome) -> Written[Any]:
         if unknown._retry is None:
             raise ValueError("this error does not hold the write; send it again with its idempotency_key")
@@ -167,6 +186,12 @@ class AsyncService(Generic[D, Input, Patch]):
         self, keys: Iterable[str], *, fields: Sequence[str] | None = None
     ) -> builtins.list[Entity[D] | None]:
         return await get_many(self._transport, [f"{self.name}/{key}" for key in key_list(keys)], fields)
+
+    async def count(self, **selection: Unpack[Selection]) -> int:
+        return await _jobs.count(self._transport, self.name, selection)
+
+    async def commit_where(self, commit: Commit, **options: Unpack[JobOptions]) -> Job:
+        return await _jobs.commit_where(self._transport, self.name, commit, options)
 
     async def page(self, **query: Unpack[Query]) -> Page[D]:
         return await self._read([], lambda answer: convert(answer.body, Page), query_parameters(query))

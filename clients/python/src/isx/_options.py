@@ -29,7 +29,7 @@ class ClientOptions(TypedDict, total=False):
 
 class RequestOptions(TypedDict, total=False):
     idempotency_key: str | None
-    """Within ten minutes, the same write under the same key takes effect once. Default: a random key."""
+    """For a day, the same write under the same key takes effect once. Default: a random key."""
     wait: int | None
     """Wait up to this many seconds (1 to 60) for the outcome of messages and reservations."""
     dry_run: bool
@@ -39,7 +39,7 @@ class RequestOptions(TypedDict, total=False):
 
 class CallOptions(TypedDict, total=False):
     idempotency_key: str | None
-    """Within ten minutes, the same call under the same key is queued once. Default: a random key."""
+    """For a day, the same call under the same key is queued once. Default: a random key."""
     wait: int
     """Wait up to this many seconds (0 to 50) for the reply. Default: 20."""
     deadline: float | timedelta | None
@@ -50,7 +50,7 @@ class CallOptions(TypedDict, total=False):
 
 class SubmitOptions(TypedDict, total=False):
     idempotency_key: str | None
-    """Within ten minutes, the same call under the same key is queued once. Default: a random key."""
+    """For a day, the same call under the same key is queued once. Default: a random key."""
     deadline: float | timedelta | None
     """The cluster refuses the call if it has no outcome after this many seconds."""
     traceparent: str | None
@@ -64,6 +64,21 @@ class WriteOptions(RequestOptions, total=False):
 class PutOptions(WriteOptions, total=False):
     if_absent: bool
     ttl_seconds: int | None
+
+
+class Selection(TypedDict, total=False):
+    where: Mapping[str, object] | Sequence[Condition]
+    """As in `Query`, but no field needs an index."""
+    prefix: str
+
+
+class JobOptions(Selection, total=False):
+    all: bool
+    """Selects every entity of the service. A job needs this, `where` or `prefix`."""
+    rate: int
+    """Entities per second. Default: 10,000."""
+    idempotency_key: str | None
+    """The same job under the same key starts once. Default: a random key."""
 
 
 class Query(TypedDict, total=False):

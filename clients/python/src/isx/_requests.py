@@ -3,6 +3,7 @@
 import math
 import re
 import secrets
+import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -10,7 +11,7 @@ from urllib.parse import quote, urlencode
 
 from msgspec import convert
 
-from ._commit import predicate
+from ._commit import Condition, predicate
 from ._errors import InvalidRequest
 from ._http import Answer
 from ._json import Object, dumps
@@ -22,6 +23,7 @@ T = TypeVar("T")
 
 MAX_ITEMS = 1000
 MAX_BODY_BYTES = 1 << 20
+_TIMED_ID = 0x6973C2
 _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]{0,200})?")
 
 
@@ -42,12 +44,15 @@ def comma_list(names: str | Sequence[str] | None) -> str | None:
     return names if names is None or isinstance(names, str) else ",".join(names)
 
 
+def predicates(where: Mapping[str, object] | Sequence[Condition]) -> list[str]:
+    conditions = [(path, "=", value) for path, value in where.items()] if isinstance(where, Mapping) else where
+    return [predicate(condition) for condition in conditions]
+
+
 def query_parameters(query: Query) -> Object:
     check_names(query, Query)
-    where = query.get("where", ())
-    conditions = [(path, "=", value) for path, value in where.items()] if isinstance(where, Mapping) else where
     return {
-        "where": [predicate(condition) for condition in conditions],
+        "where": predicates(query.get("where", ())),
         "sort": comma_list(query.get("sort") or None),
         "prefix": query.get("prefix"),
         "from": query.get("from_key"),
@@ -62,9 +67,13 @@ def query_parameters(query: Query) -> Object:
 def write_request(
     method: str, path: str, body: object, options: Mapping[str, Any], decode: Callable[[Answer, str], T]
 ) -> Request[T]:
-    key = _idempotency_key(options.get("idempotency_key"))
+    given = options.get("idempotency_key")
+    key = _new_key() if given is None else _checked_key(given)
     kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
     headers = {"idempotency-key": key, "content-type": kind, **_trace_header(options.get("traceparent"))}
+    if given is None:
+        # The cluster then does not judge the key's age by this machine's clock.
+        headers["isx-fresh-key"] = "?1"
     if (version := options.get("if_version")) is not None:
         headers["if-match"] = f'"{version:d}"'
     if options.get("if_absent"):
@@ -125,12 +134,17 @@ def _trace_header(traceparent: str | None) -> dict[str, str]:
     return {"traceparent": traceparent} if traceparent and _TRACEPARENT.fullmatch(traceparent) else {}
 
 
-def _idempotency_key(given: str | None) -> str:
-    if given is None:
-        # A key in the form of a request id stays the same write if the token changes between attempts.
-        digits = "0123456789abcdefghjkmnpqrstvwxyz"
-        bits = secrets.randbits(128) << 2
-        return "r-" + "".join(digits[bits >> shift & 31] for shift in range(125, -1, -5))
+def _new_key() -> str:
+    """A request id that starts with its time, so that the cluster refuses it once it may have forgotten it.
+
+    Unlike another key, it names the same write if the token changes between attempts.
+    """
+    digits = "0123456789abcdefghjkmnpqrstvwxyz"
+    bits = (int(time.time()) << 88 | secrets.randbits(64) << 24 | _TIMED_ID) << 2
+    return "r-" + "".join(digits[bits >> shift & 31] for shift in range(125, -1, -5))
+
+
+def _checked_key(given: str) -> str:
     if not re.fullmatch("[ -~]{1,255}", given) or given != given.strip(' "'):
         raise ValueError(
             "idempotency_key must be 1 to 255 printable ASCII characters, with no space or quote at either end"

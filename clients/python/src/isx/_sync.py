@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import math
 import os
 import time
 import weakref
@@ -18,13 +19,16 @@ from ._entities import EntityType
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
 from ._flow import Workflow
 from ._history import TimelineEntry, TimelinePage
+from ._jobs import Job, JobAction, SkippedEntity
 from ._json import Object
 from ._options import (
     CallOptions,
     ClientOptions,
+    JobOptions,
     PutOptions,
     Query,
     RequestOptions,
+    Selection,
     SubmitOptions,
     TimelineQuery,
     VersionWatchOptions,
@@ -127,6 +131,29 @@ class Client:
         """Iterate over a workflow's runs. A list by state uses an index, which lags."""
         return self._runner.iterate(self._runner.client.runs(workflow, state))
 
+    def job(self, job: str) -> Job:
+        """Read a job by its id."""
+        return self._runner.run(self._runner.client.job(job))
+
+    def wait_for_job(self, job: str, *, wait: float = math.inf) -> Job:
+        """Wait until a job is over, and return it. Check its `state` and `skipped`.
+
+        Raise `TimeoutError` after `wait` seconds. The job then continues.
+        """
+        return self._runner.run(self._runner.client.wait_for_job(job, wait=wait))
+
+    def control_job(self, job: str, action: JobAction) -> Job:
+        """Pause, resume or cancel a job. A running job first finishes its page."""
+        return self._runner.run(self._runner.client.control_job(job, action))
+
+    def undo_job(self, job: str, *, idempotency_key: str | None = None) -> Job:
+        """Start a job that takes back the changes of an ended one. The services must keep history."""
+        return self._runner.run(self._runner.client.undo_job(job, idempotency_key=idempotency_key))
+
+    def skipped_by_job(self, job: str) -> list[SkippedEntity]:
+        """The first 10,000 entities that a job has skipped, each with its reason."""
+        return self._runner.run(self._runner.client.skipped_by_job(job))
+
     def resolve(self, unknown: UnknownOutcome) -> Written[Any]:
         """Retry a write under its idempotency key. Nine minutes after the first attempt, it stays unknown."""
         return self._runner.run(self._runner.client.resolve(unknown))
@@ -165,6 +192,14 @@ class Service(Generic[D, Input, Patch]):
     def get_many(self, keys: Iterable[str], *, fields: Sequence[str] | None = None) -> builtins.list[Entity[D] | None]:
         """Read any number of entities, in the given order. It is not a snapshot."""
         return self._run(self._async.get_many(key_list(keys), fields=fields))
+
+    def count(self, **selection: Unpack[Selection]) -> int:
+        """Count the matching entities. It needs no index, and reads every entity that has the prefix."""
+        return self._run(self._async.count(**selection))
+
+    def commit_where(self, commit: Commit, **options: Unpack[JobOptions]) -> Job:
+        """Start a job that applies a commit to each matching entity once."""
+        return self._run(self._async.commit_where(commit, **options))
 
     def page(self, **query: Unpack[Query]) -> Page[D]:
         """Read one page of a query, with at most `limit` entities (default 100)."""

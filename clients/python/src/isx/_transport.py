@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 _MAX_CALLS = 64
 _ATTEMPT_SECONDS = 2.5
-# isx remembers a write for ten minutes. A later retry could take effect twice.
+# isx remembers the keys of this library for ten minutes.
 _RETRY_SECONDS = 540
 _CLUSTER = "/v1/_cluster"
 

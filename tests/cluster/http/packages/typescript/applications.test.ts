@@ -182,3 +182,22 @@ test("closing a cluster removes it, and does not wait for a step", async (contex
   await other.close();
   assert.deepEqual([signal?.aborted, existsSync(`${other.environment.ISX_DEV_DIR}`)], [true, false]);
 });
+
+test("a job changes each match once, and is undone", async (context) => {
+  const app = new isx.App();
+  app.entity("tally", z.object({ n: z.int().max(14) }));
+  const { client, environment } = await cluster(app, { test: context });
+  const keep = ["service", "set", "tally", "--keep-history", "1d", "--timeout", "60s"];
+  assert.equal(spawnSync(`${process.env.ISX_BIN}/isxctl`, keep, { env: environment }).status, 0);
+  const tallies = client.service<{ n: number }>("tally");
+  const values = async () => (await tallies.page()).items.map(({ document }) => document.n);
+  for (const n of [0, 1, 4, 5]) await tallies.put(`t-${n}`, { n });
+  assert.equal(await tallies.count({ where: [["n", ">=", 1]] }), 3);
+  const { id } = await tallies.commitWhere(new isx.Commit().inc("n", 10), { where: [["n", ">=", 1]] });
+  const { state, changed } = await client.waitForJob(id);
+  const skipped = (await client.skippedByJob(id)).map(({ entity }) => entity);
+  assert.deepEqual([state, changed, skipped, await values()], ["done", 2, ["tally/t-5"], [0, 11, 14, 5]]);
+  await assert.rejects(client.controlJob(id, "pause"), isx.NotApplied);
+  await client.waitForJob((await client.undoJob(id)).id);
+  assert.deepEqual(await values(), [0, 1, 4, 5]);
+});
