@@ -213,7 +213,7 @@ async fn dispatch(
 ) -> Result<HttpResponse<Body>, Problem> {
     let segments = target::segments(call.uri)?;
     match &segments[..] {
-        [version, service, key] if version == "v1" => match *method {
+        [version, service, key] if version == "v1" && service != "_jobs" => match *method {
             Method::GET | Method::HEAD => entity::get(call, service, key, &target).await,
             Method::PUT => entity::put(call, service, key, body).await,
             Method::PATCH => entity::patch(call, service, key, body).await,

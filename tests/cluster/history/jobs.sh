@@ -39,6 +39,7 @@ bulk_changes() {
     isxctl user remove team --confirm team
     fails 5 failed isxctl op watch "$job"
 
+    says '"state":"failed"' http "_jobs/$job"
     says '"count":[0-9]+,"scanned"' http _count --json '{"service":"campaign","where":["budget = 4"]}'
     says '"status":400' http _jobs --json '{"service":"campaign","commit":{"delete":true}}'
     says '"changed":99' http _jobs --json '{"service":"campaign","prefix":"c-0","commit":{"delete":true},"dryRun":true}'
