@@ -64,7 +64,8 @@ pub fn faults(schema: &Value, value: &Value, at: &str, found: &mut Vec<String>) 
 /// Whether a text is a time as RFC 3339 writes it, in UTC and to the second.
 fn is_time(text: &str) -> bool {
     let form = text.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
-    form.eq(*b"0000-00-00T00:00:00Z")
+    let is_form = |end| form.clone().eq(format!("0000-00-00T00:00:00{end}").bytes());
+    ["Z", ".0Z", ".00Z", ".000Z"].into_iter().any(is_form)
 }
 
 fn types(schema: &Value) -> Vec<String> {

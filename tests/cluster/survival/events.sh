@@ -62,7 +62,7 @@ event_drop() {
 }
 event_export_and_import() {
     for service in item part; do
-        says 'leaves out versions, history, messages, timers, open reservations' isxctl entity $service export --out $service.jsonl
+        says 'leaves out history, messages, open reservations' isxctl entity $service export --out $service.jsonl
     done
     isxctl entity trip export --out trip.jsonl
     isxctl dev down; new_cluster b 3; create_services
@@ -77,8 +77,8 @@ event_restore_of_documents() {
     await '! isxctl entity part list -o name | grep .'
     fails 5 'trip: it is a workflow' isxctl restore plan --from backups --service trip
     says 'only a full restore brings back the runs of trip' isxctl restore plan --from backups --only-missing
-    says 'inboxes +2 not restored' isxctl restore plan --from backups --only-missing
-    isxctl restore run --from backups --only-missing --yes
+    says 'unsettled +2 ' isxctl restore plan --from backups --only-missing
+    fails 10 'unsettled +2 ' isxctl restore run --from backups --only-missing --yes
 }
 event_full_restore() { isxctl backup create --to backups; isxctl dev down; new_cluster b 3; isxctl restore run --from backups --yes; }
 event_restore_to_a_second() {

@@ -4,7 +4,8 @@ item() { isxctl entity item "$@"; }
 work() { curl -fsSK "$ISX_DEV_DIR/curl" --json "$1" https://isx.internal/v1/_work; }
 stream() { curl -sNK "$ISX_DEV_DIR/curl" -m 1 -H 'accept: text/event-stream' "$@" 'https://isx.internal/v1/item?key=stream' || true; }
 member() { grep -oE "\"$1\": ?(\"[^\"]*\"|[0-9]+)" | head -1; }
-REQUEST=r-00000000000000000000000010 CALL=r-00000000000000000000000020
+# Ids that isxctl has made. An id of the caller's own would keep its entity from being reclaimed for a day.
+[ ! -e ids ] || { read -r REQUEST && read -r CALL; } < ids
 
 create_services() {
     for service in item part buyer; do isxctl service create $service --presplit 1; done
@@ -16,7 +17,8 @@ create_states() {
     create_services
     item put document --data '{"note":"kept"}'
     item put past --data '{"note":"earlier"}'
-    for n in 1 2 3; do item put version --data {}; done
+    for n in 1 2 3; do item put version --data {} -o json | member requestId | cut -d '"' -f 4; done > ids
+    { read -r REQUEST && read -r CALL; } < ids
     item put expiry --data {} --ttl 30d
     item put request --data {} --request-id $REQUEST
 
@@ -65,7 +67,7 @@ probe_documents() { item get document -o json | member note; }
 probe_versions() { (($(item put version --data {} --dry-run -o json | member version | tr -dc 0-9) > 3)) && echo rising; }
 probe_expiry() { item get expiry -o json | member expires | cut -d: -f1; }
 probe_request_ids() { isxctl request show $REQUEST --of item/request -o json | member version; }
-probe_confirmed_amounts() { item export -q | grep '"pool"' | grep -o '"confirmed".*'; }
+probe_confirmed_amounts() { item export -q | grep '"pool"' | grep -o '"confirmed":{[^}]*}'; }
 probe_reservations() { isxctl activity ledger --of item/reservation -o json | member amount; }
 probe_outgoing_messages() { isxctl activity list --of item/outgoing -o plain --columns 'OUT UNACKED' | grep -v ^0; }
 probe_parked_messages() { isxctl activity list --parked --of item/parked -o name; }
