@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The starts of facts that no longer hold on purpose. The changelog has the upgrade step of each.
-const BREAKS: [&str; 1] = [
+const BREAKS: [&str; 2] = [
+    // It starts a job, which a viewer may not do.
+    "index rebuild, situation 9: ",
     // The entity has messages in its inbox, so the erasure is refused.
     "45 DELETE /v1/desk/d-2/history ",
 ];
