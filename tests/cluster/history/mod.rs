@@ -171,13 +171,7 @@ mod sweep {
     #[test]
     #[ignore = "sweep"]
     fn an_increment_of_a_million_entities_survives_kills_and_splits() {
-        print!(
-            "{}",
-            run(
-                &Sandbox::with_nodes(3, ""),
-                "increment_under_faults ${ISX_ENTITIES:-1000000}"
-            )
-        );
+        print!("{}", run(&Sandbox::with_nodes(3, ""), "increment_under_faults 1000000"));
     }
 
     #[test]
