@@ -371,7 +371,7 @@ fn questions(name: &str) -> Vec<Request> {
         }))],
         "JobScan" => {
             let undo = Task::Undo(Selected {
-                selector: Selector::User("nobody".into()),
+                selector: Selector::User("absent".into()),
                 since_ms: 0,
                 until_ms: u64::MAX,
                 services: Vec::new(),
