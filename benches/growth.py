@@ -3,8 +3,8 @@
 
     ISX_BIN=target/release benches/growth.py [CASE...]
 
-The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly, follow and
-history. Each starts its own clusters. With ISX_OLD_BIN set to the programs of another build, the case builds compares
+The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly, follow, history
+and jobs. Each starts its own clusters. With ISX_OLD_BIN set to the programs of another build, the case builds compares
 the two.
 """
 
@@ -374,9 +374,37 @@ def history() -> None:
             report(f"{name} behind 1,000 retained versions per entity, against none", base, other)
 
 
+def jobs() -> None:
+    def cost(cluster: Cluster, line: str) -> float:
+        before = cluster.cpu()
+        cluster.run(line)
+        cluster.settle()
+        return cluster.cpu() - before
+
+    def p99(cluster: Cluster) -> float:
+        flags = "--service campaign --keys 30000 --warmup 0 --duration 3 --clients 16 --workload put"
+        [kind] = json.loads(cluster.run(f"bench -o json {flags}"))["kinds"].values()
+        return float(kind["p99Us"]) / 1e6
+
+    for count in (20_000, 200_000):
+        with running() as cluster:
+            cluster.create("q")
+            cluster.fill("q", "k", count, "new")
+            cluster.bench("put --preload")
+            patches = [cost(cluster, f"entity q patch --all --set state={state} --yes") for state in "abc"]
+            put, patch = cluster.per_request("put"), statistics.median(patches) / count
+            report(f"bulk patch of {count}, for each entity, against a put", put, patch)
+            if count > 100_000:
+                base, job = p99(cluster), cluster.run("entity q patch --all --set state=d --yes --no-wait -o name")
+                report("p99 of puts during a bulk patch, against none", base, p99(cluster))
+                cluster.run(f"op watch {job}")
+            created = cost(cluster, "index create q state --yes") / count
+            report(f"creating an index of {count}, for each entity, against a put", put, created)
+
+
 if __name__ == "__main__":
     sizes = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap)
-    functions = (*sizes, lanes, costly, follow, history)
+    functions = (*sizes, lanes, costly, follow, history, jobs)
     cases = {case.__name__: case for case in functions}
     if "ISX_OLD_BIN" in os.environ:
         cases["builds"] = builds

@@ -45,25 +45,41 @@ bulk_changes() {
     says '"changed":99' http _jobs --json '{"service":"campaign","prefix":"c-0","commit":{"delete":true},"dryRun":true}'
 }
 
-# `increment_under_faults COUNT`
-increment_under_faults() {
+# The steps of a bulk increment under faults. The first argument of each is the number of entities.
+import_counters() {
     settle
     records "$1" '{"n":0}' | isxctl campaign import - -q > /dev/null
     isxctl service set campaign --keep-history 1d --yes
+}
+
+start_increment() {
     command isxctl campaign patch --all --inc n=1 --yes --timeout 60s &
     await '[ -n "$(newest_op commit)" ]'
     kill -KILL $!
-    local job=$(newest_op commit) part key node
-    for part in 1 2 3 4; do
-        WAIT=900 await "((\$(member $job changed) > $1 * $part / 8))"
-        key=$(printf "c-%0${#1}d" $(($1 * (part + 1) / 8)))
-        ((part % 2)) && node=$(leader s-0) || node=$(leader "$(isxctl shard find campaign "$key" -o name)")
-        restart "$node"
-        await serving
-        await "isxctl shard split \$(isxctl shard find campaign $key -o name) --at $key --yes"
-    done
-    time says " $1 changed" isxctl op watch "$job"
+}
+
+# Once the job is past so many eighths, kills a leader and splits the shard ahead of the job.
+disturb_increment() {
+    local job=$(newest_op commit) key=$(printf "c-%0${#1}d" $(($1 * ($2 + 1) / 8))) node
+    WAIT=200 await "((\$(member $job changed) > $1 * $2 / 8))"
+    (($2 % 2)) && node=$(leader s-0) || node=$(leader "$(isxctl shard find campaign "$key" -o name)")
+    restart "$node"
+    await serving
+    await "isxctl shard split \$(isxctl shard find campaign $key -o name) --at $key --yes"
+    [ "$(member "$job" state)" = running ]
+}
+
+finish_increment() {
+    says " $1 changed" isxctl op watch "$(newest_op commit)"
     matching 'n = 1' "$1"
-    time says " $1 changed" isxctl undo --job "$job" --yes
+}
+
+start_undo() { isxctl undo --job "$(newest_op commit)" --yes --no-wait; }
+
+# Waits until the undo is past so many quarters.
+follow_undo() { WAIT=200 await "((\$(member $(newest_op undo) changed) >= $1 * $2 / 4))"; }
+
+finish_undo() {
+    says " $1 changed" isxctl op watch "$(newest_op undo)"
     matching 'n = 0' "$1"
 }

@@ -171,7 +171,21 @@ mod sweep {
     #[test]
     #[ignore = "sweep"]
     fn an_increment_of_a_million_entities_survives_kills_and_splits() {
-        print!("{}", run(&Sandbox::with_nodes(3, ""), "increment_under_faults 1000000"));
+        let home = Sandbox::with_nodes(3, "");
+        let parts = |step: &str| [1, 2, 3, 4].map(|part| format!("{step} $count {part}"));
+        let single = |step: &str| [format!("{step} $count")];
+        let steps = [
+            &single("import_counters")[..],
+            &single("start_increment"),
+            &parts("disturb_increment"),
+            &single("finish_increment"),
+            &single("start_undo"),
+            &parts("follow_undo"),
+            &single("finish_undo"),
+        ];
+        for step in steps.concat() {
+            run(&home, &format!("count=1000000; {step}"));
+        }
     }
 
     #[test]
