@@ -24,6 +24,11 @@ impl ApplyLevel {
         Self(level)
     }
 
+    /// The feature level.
+    pub const fn number(self) -> u32 {
+        self.0
+    }
+
     /// Whether `value` is above a limit that [`Self::bounds_work`] introduced.
     pub fn exceeds<T: PartialOrd>(self, value: T, limit: T) -> bool {
         value > limit && self.bounds_work()
@@ -168,6 +173,10 @@ rules! {
         has_number_generations,
         /// A shard applies the steps of jobs, and puts entities back.
         runs_jobs,
+        /// A signal needs a started run and can beat a timeout, and a run's document counts the signals that are not taken.
+        guards_signals,
+        /// A run can withdraw a call and publish fields, and an operator can retry it or end it with its children.
+        controls_runs,
     }
 }
 

@@ -92,7 +92,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("version", Read, true),
     ("why", Read, true),
     ("workflow cancel", Moderate, true), ("workflow list", Read, true), ("workflow result", Read, true),
-    ("workflow show", Read, true), ("workflow signal", Mild, true), ("workflow start", Mild, true),
+    ("workflow retry", Mild, true), ("workflow show", Read, true), ("workflow signal", Mild, true), ("workflow start", Mild, true),
 ];
 
 /// The danger of a command, and whether it can be tried, by its nouns and verbs. One that is in no row would be the worst.

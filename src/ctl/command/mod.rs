@@ -299,7 +299,7 @@ pub enum Command {
         before_help = "Examples:\n  isxctl handler list\n  isxctl handler parked order\n  isxctl handler retry order.pay"
     )]
     Handler(HandlerCommand),
-    /// Start, signal, cancel and inspect the runs of workflows
+    /// Start, signal, cancel, retry and inspect the runs of workflows
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl workflow start trip t-1 --data '{}'\n  isxctl workflow show trip t-1\n  isxctl workflow list trip --state failed"
@@ -320,7 +320,7 @@ pub enum Command {
     /// Generate a Python or TypeScript client
     #[command(
         subcommand,
-        before_help = "Examples:\n  isxctl client generate --lang typescript > isx.ts"
+        before_help = "Examples:\n  isxctl client generate --lang typescript --package > schema.ts"
     )]
     Client(ClientCommand),
     /// Look up the outcome of a write by its request id

@@ -15,8 +15,8 @@ use isx_protocol::ask;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::inbox::{CallState, InboxWrite};
 use isx_protocol::request::Write;
-use isx_protocol::schema::{Document, Raw};
-use isx_protocol::workflow::{CANCEL, SIGNAL, START, check_value, message_data, outcome_id};
+use isx_protocol::schema::Document;
+use isx_protocol::workflow::{CANCEL, RETRY, SIGNAL, START, check_value, message_data, outcome_id, signal_data};
 
 type Run<'a> = (&'a str, &'a str);
 
@@ -36,10 +36,18 @@ pub(super) async fn route(
     match (rest, method) {
         (["journal"], &Method::GET | &Method::HEAD) => return journal(call, run, target).await,
         (["journal"], _) => return Err(not_allowed("GET, HEAD")),
-        ([] | ["signals", _] | ["cancel"], _) => {}
+        ([] | ["signals", _] | ["cancel" | "retry"], _) => {}
         _ => return Err(not_found(call.uri)),
     }
-    if !target.query.is_empty() || !method.is_safe() && Precondition::of_write(call, None)? != Precondition::NONE {
+    let [early] = match rest {
+        ["signals", _] => target.parameters(["early"])?,
+        _ => [None],
+    };
+    let is_early = early.map_or(Ok(false), str::parse);
+    let is_early = is_early.map_err(|_| Problem::bad_request("`early` is true or false"))?;
+    if early.is_none() && !target.query.is_empty()
+        || !method.is_safe() && Precondition::of_write(call, None)? != Precondition::NONE
+    {
         return Err(Problem::bad_request(
             "this address takes no parameters and no conditions",
         ));
@@ -57,11 +65,12 @@ pub(super) async fn route(
             return Ok(json(status, line(&document)));
         }
         (["signals", name], &Method::POST) => {
-            let data = message_data(&[
-                ("name", &Raw::text(name).0),
-                ("value", value(call, "the signal", body)?),
-            ]);
+            let data = signal_data(name, value(call, "the signal", body)?, is_early);
             act(call, run, SIGNAL, data).await?
+        }
+        (["retry"], &Method::POST) => {
+            call.expects("application/json")?;
+            act(call, run, RETRY, Bytes::from_static(b"{}")).await?
         }
         (["cancel"], &Method::POST) => {
             call.expects("application/json")?;

@@ -12,7 +12,7 @@ use crate::form::Form;
 
 /// How deep values lie in one another at most: each struct, tuple, list, map, option and enum counts one. The deepest that
 /// any type of isx can be is tested to be well below, and this many take a small part of a thread's stack. Unit: levels.
-pub const DEPTH_MAX: u32 = 48;
+pub const DEPTH_MAX: u32 = 56;
 /// Room made at once for the items of a list; more is made as they come. Unit: items.
 const ITEMS_AT_ONCE: usize = 64;
 /// What the items of all lists may take in memory for each byte that came in, beside [`LISTS_FREE`]. An item can be one

@@ -111,6 +111,8 @@ rules! {
     "BodyOf::Reply" "params": 0, DOCUMENT_BYTES_MAX, Any;
     "BodyOf::Reply" "reply": 0, crate::inbox::REPLY_BYTES_MAX, Any;
     "BodyOf::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Retract" "reason": 0, REASON_BYTES_MAX, Lines;
+    "BodyOf::Retract" "token": 0, REASON_BYTES_MAX, Line;
     "BodyOf::Timer" "action": 0, NAME_BYTES_MAX, Line;
     "BodyOf::Timer" "name": 0, NAME_BYTES_MAX, Line;
     "BodyOf::Timer" "params": 0, DOCUMENT_BYTES_MAX, Any;
@@ -323,6 +325,8 @@ rules! {
     "Turn" "waiting": 0, REASON_BYTES_MAX, Lines;
     "TurnEffect" "id": 1, crate::workflow::ID_BYTES_MAX, Word;
     "TurnEntry" "json": 0, crate::workflow::ENTRY_BYTES_MAX, Any;
+    "TurnReport" "fields": 0, crate::inbox::DATA_BYTES_MAX, Any;
+    "TurnReport" "untaken": 1, WORD_BYTES_MAX, Word;
     "UserWrite" "user": 0, REASON_BYTES_MAX, Line;
     "Walk::After" "0": 1, POSITION_BYTES_MAX, Service;
     "Work::Index" "from": 0, key::ENTITY_KEY_BYTES_MAX, Key;

@@ -161,6 +161,13 @@ pub enum BodyOf<R> {
         number: u64,
         reply: Option<Box<R>>,
     },
+    /// A run no longer wants its `Ask`. The receiver refuses that, unless it has answered it. Only nodes see it.
+    Retract {
+        token: String,
+        reason: String,
+        /// The receiver is a child run, and is cancelled by force.
+        ends_run: bool,
+    },
 }
 
 /// Stores a missing name as the empty text, as releases up to 0.3.0 did.
@@ -540,6 +547,15 @@ impl<R> BodyOf<R> {
             },
             Self::Ask { token, action, params } => BodyOf::Ask { token, action, params },
             Self::Answer { token, outcome } => BodyOf::Answer { token, outcome },
+            Self::Retract {
+                token,
+                reason,
+                ends_run,
+            } => BodyOf::Retract {
+                token,
+                reason,
+                ends_run,
+            },
             Self::Cancelled { by } => BodyOf::Cancelled { by },
             Self::Withdrawn { by, message } => BodyOf::Withdrawn {
                 by,
@@ -582,6 +598,7 @@ impl<R> BodyOf<R> {
             Self::Decided { .. } => "decided",
             Self::Refused { .. } => "refused",
             Self::Cancelled { .. } | Self::Withdrawn { .. } => "cancelled",
+            Self::Retract { .. } => crate::workflow::WITHDRAW,
             Self::Settlement(message) => message.summary().0,
             Self::ReplyTo { .. } | Self::Reply { .. } | Self::Answer { .. } => "reply",
         }
@@ -629,6 +646,7 @@ impl<R> BodyOf<R> {
                 name, action, params, ..
             } => name.len() + action.len() + params.len() + 10,
             Self::Ask { token, action, params } => token.len() + action.len() + params.len(),
+            Self::Retract { token, reason, .. } => token.len() + reason.len(),
             Self::Answer { token, outcome } => match outcome {
                 Answer::Replied(reply) => token.len() + reply.len(),
                 Answer::Refused(reason) => token.len() + reason.len(),
@@ -676,6 +694,7 @@ impl Body {
             | Body::Reply { .. }
             | Body::Ask { .. }
             | Body::Answer { .. }
+            | Body::Retract { .. }
             | Body::Withdrawn { .. }
             | Body::ReplyTo { .. }
             | Body::Timer { .. } => bad(

@@ -35,6 +35,11 @@ pub(super) const BODIES: &[&str] = &[
     "Cancelled", "Settlement", "Reply", "Timer", "Ask", "Answer",
 ];
 
+#[rustfmt::skip]
+pub(super) const INBOX_WRITES: &[&str] = &[
+    "Call", "Results", "Retry", "Skip", "Clear", "EarlyResults", "CallWithDeadline", "Cancel", "Turn", "ToRun",
+];
+
 pub(super) const ACTIVITY_ACTIONS: &[&str] = &["Retry", "Park", "Unpark", "Cancel", "Skip", "SendAgain", "Drop"];
 
 pub(super) type OldRequest<R> = Variant<Old, R>;

@@ -55,9 +55,9 @@ fn every_request_arrives_with_its_meaning() {
             | Request::Order { id, dry_run: true, .. } => *id = RequestId(0),
             Request::Rebuild(step) => step.level = 0,
             Request::BackupShard {
-                step: crate::backup::ShardStep::Load { age_ms, .. },
+                step: crate::backup::ShardStep::Load { age_ms, outage_ms, .. },
                 ..
-            } => *age_ms = 0,
+            } => (*age_ms, *outage_ms) = (0, 0),
             _ => {}
         }
         if let Err(CodecError::TooNew(_)) = sent {
@@ -87,8 +87,8 @@ fn every_answer_arrives_unchanged() {
             // These answers and fields are new.
             Response::Backup(answer) if matches!(**answer, crate::backup::BackupResponse::Erasures(_)) => continue,
             Response::Job(_) => continue,
-            // A node unwraps these messages before it shows them.
-            _ if ["Withdrawn {", "ReplyTo {"]
+            // A node unwraps the first two of these messages before it shows them, and the third is new.
+            _ if ["Withdrawn {", "ReplyTo {", "Retract {"]
                 .iter()
                 .any(|wrapper| text.contains(wrapper)) =>
             {

@@ -55,6 +55,9 @@ pub enum ShardStep {
         /// The time since the backup, by which each time to live is shortened.
         #[serde(default)]
         age_ms: u64,
+        /// The same time if the service is a workflow, whose open runs are postponed by it. Otherwise it is 0.
+        #[serde(default)]
+        outage_ms: u64,
     },
     /// Starts to serve, once the shard has all `records` and the schemas of `revision`.
     Open {

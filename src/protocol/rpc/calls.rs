@@ -387,7 +387,10 @@ fn write_counter(write: &Write) -> &'static str {
         Change::Reindex { .. } => "reindex",
         Change::Inbox(ref write) => match **write {
             InboxWrite::Call { .. } | InboxWrite::CallWithDeadline { .. } | InboxWrite::ToRun { .. } => "call",
-            InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } | InboxWrite::Turn(_) => "results",
+            InboxWrite::Results { .. }
+            | InboxWrite::EarlyResults { .. }
+            | InboxWrite::Turn(_)
+            | InboxWrite::ReportingTurn(..) => "results",
             InboxWrite::Retry(_) | InboxWrite::Skip { .. } | InboxWrite::Clear { .. } | InboxWrite::Cancel { .. } => {
                 "activity"
             }

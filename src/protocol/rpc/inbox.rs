@@ -102,8 +102,10 @@ pub enum InboxWrite {
     Cancel { request: RequestId },
     /// A worker's write to a workflow's run. The answer is [`InboxResponse::Turn`]. It is safe to repeat.
     Turn(Box<Turn>),
-    /// Starts, signals or cancels a run. It is a `Call` that only a workflow takes, and its answer has the reply.
+    /// Starts, signals, cancels or retries a run. It is a `Call` that only a workflow takes, and its answer has the reply.
     ToRun { action: String, data: Bytes },
+    /// A `Turn` that also changes the run's document.
+    ReportingTurn(Box<Turn>, Box<crate::workflow::TurnReport>),
 }
 
 /// The messages that an operator means. `None` matches all.
@@ -525,9 +527,15 @@ impl InboxWrite {
     /// The turn, if it comes from the worker of a run.
     pub fn as_turn(&self) -> Option<&Turn> {
         match self {
-            Self::Turn(turn) => Some(turn),
+            Self::Turn(turn) | Self::ReportingTurn(turn, _) => Some(turn),
             _ => None,
         }
+    }
+
+    /// Whether only feature level 4 can apply it.
+    pub fn needs_level_4(&self) -> bool {
+        let withdraws = |turn: &Turn| turn.entries.iter().any(crate::workflow::TurnEntry::is_withdrawal);
+        matches!(self, Self::ReportingTurn(..)) || self.as_turn().is_some_and(withdraws)
     }
 
     /// The commits among its results, or the effects of its turn.

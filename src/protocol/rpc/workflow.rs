@@ -19,6 +19,14 @@ pub const HANDLER: &str = "run";
 pub const START: &str = "start";
 pub const SIGNAL: &str = "signal";
 pub const CANCEL: &str = "cancel";
+pub const RETRY: &str = "retry";
+/// The kind of the entry that takes a call back.
+pub const WITHDRAW: &str = "withdraw";
+
+/// A signal that is this late still beats a timeout that is not recorded yet. The packages have the same bound. Unit: ms.
+pub const SIGNAL_GRACE_MS: u64 = 1_000;
+/// Most bytes of the fields that a run publishes.
+pub const FIELDS_BYTES_MAX: usize = 16 << 10;
 
 /// Largest entry: a value of the largest size, and its other members. Unit: bytes.
 pub const ENTRY_BYTES_MAX: usize = DATA_BYTES_MAX + (4 << 10);
@@ -28,9 +36,9 @@ pub const TURN_ENTRIES_MAX: usize = 1_000;
 pub const ID_BYTES_MAX: usize = 200;
 
 /// The kinds of entries that a worker writes. The cluster writes all others.
-const WORKER_KINDS: [&str; 14] = [
+const WORKER_KINDS: [&str; 15] = [
     "begin", "step", "retry", "sleep", "wait", "time", "patch", "call", "send", "child", "reserve", "confirm",
-    "release", "refund",
+    "release", "refund", WITHDRAW,
 ];
 
 /// Names the first entries of a journal. The checksum tells them from those of a restored or restarted run.
@@ -77,6 +85,11 @@ pub struct JournalPage {
 }
 
 impl JournalPage {
+    /// As the data of a task. It tells the worker what a shard of this level can do.
+    pub fn to_task_json(&self, level: u32) -> String {
+        format!(r#"{{"level":{level},{}"#, &self.to_json()[1..])
+    }
+
     pub fn to_json(&self) -> String {
         let entries = Vec::from_iter(self.entries.iter().map(|entry| String::from_utf8_lossy(entry)));
         format!(
@@ -101,6 +114,15 @@ pub struct Turn {
     /// What the run waits for, for a person.
     pub waiting: String,
     pub then: Then,
+}
+
+/// What a turn says for the run's document.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TurnReport {
+    /// A JSON object with the published fields that have changed, or empty. Null removes a field.
+    pub fields: Bytes,
+    /// The number of signals of each name, up to the turn's cursor, that the function has not taken.
+    pub untaken: Vec<(String, u64)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,6 +202,17 @@ pub fn message_data(members: &[(&str, &str)]) -> Bytes {
     data.encode()
 }
 
+/// The data of a signal. An early one may precede the run's start.
+pub fn signal_data(name: &str, value: &str, is_early: bool) -> Bytes {
+    let members = [("name", &*Raw::text(name).0), ("value", value), ("early", "true")];
+    message_data(&members[..2 + usize::from(is_early)])
+}
+
+/// Whether a message to a run has to wait while its workflow's quota is full. Whatever an open run needs does not.
+pub fn adds_run(action: &str, data: &[u8]) -> bool {
+    action == START || action == SIGNAL && Document::parse(data).is_ok_and(|data| data.field("early") == Some("true"))
+}
+
 /// Checks an input, a signal's value or a result.
 pub fn check_value(what: &str, json: &[u8]) -> Result<(), WireError> {
     if json.len() > DATA_BYTES_MAX {
@@ -214,6 +247,7 @@ impl TurnEntry {
             ),
             "confirm" | "refund" => (&kind, &[("reservation", "reservation"), ("amount", "amount")]),
             "release" => ("cancel", &[("reservation", "reservation")]),
+            WITHDRAW => ("send", &[("to", "to"), ("action", "kind")]),
             _ => ("", &[]),
         };
         let effect = || {
@@ -237,6 +271,12 @@ impl TurnEntry {
             json: Bytes::copy_from_slice(json.as_bytes()),
             effect: (!list.is_empty()).then(effect).transpose()?,
         })
+    }
+
+    /// Whether it takes a call back. Its effect then only names the receiver.
+    pub fn is_withdrawal(&self) -> bool {
+        self.effect.as_ref().is_some_and(|effect| !effect.awaits_reply)
+            && Document::parse(&self.json).is_ok_and(|entry| entry.text("kind").is_some_and(|kind| kind == WITHDRAW))
     }
 
     /// Its kind and name, such as "step book".

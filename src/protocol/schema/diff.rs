@@ -152,6 +152,17 @@ fn workflows(old: &Schema, new: &Schema, say: &mut Say) {
             .then_some("open runs may wait for a signal that is gone");
         say("workflow.signals".into(), "changed".into(), why);
     }
+    let was_allowed = |name: &&String| old.signals.as_ref().is_none_or(|names| names.contains(name));
+    for name in new.signals.iter().flatten().filter(was_allowed) {
+        let (before, after) = (old.signal_type(name), new.signal_type(name));
+        if before != after {
+            let why = narrows(before, after).then_some("its senders may use the old type");
+            say(format!("workflow.signals.{name}"), "changed".into(), why);
+        }
+    }
+    if old.early_signals != new.early_signals {
+        say("workflow.early_signals".into(), new.early_signals.to_string(), None);
+    }
 }
 
 /// Whether data that fits a handler's `old` parameters may not fit the `new` ones. `None` allows any data.

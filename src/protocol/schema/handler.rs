@@ -243,6 +243,9 @@ impl Schema {
         if let Some(kind) = self.workflow().and_then(|workflow| workflow.input.as_ref()) {
             super::coherent::check_bounds("workflow.input", kind, say);
         }
+        for (name, kind) in self.workflow().iter().flat_map(|workflow| &workflow.signal_types) {
+            super::coherent::check_bounds(&format!("workflow.signals.{name}"), kind, say);
+        }
         for TimerRule { timer, field } in self.timers() {
             let place = format!("timer.{}", timer.name);
             if let Err(why) = timer

@@ -37,6 +37,30 @@ impl Schema {
         Self::parse_at(text, ApplyLevel::CURRENT)
     }
 
+    /// A setting in the text that the previous release does not know. Its nodes could not read the schema.
+    pub fn new_setting(text: &str) -> Option<&'static str> {
+        let table = source::read(text, ApplyLevel::CURRENT).ok()?;
+        let (workflow, limits) = (table.get("workflow"), table.get("limits"));
+        let signals = workflow.and_then(|workflow| workflow.get("signals"));
+        let all = [
+            (
+                "limits.retry_window",
+                limits.and_then(|limits| limits.get("retry_window")),
+            ),
+            (
+                "workflow.early_signals",
+                workflow.and_then(|workflow| workflow.get("early_signals")),
+            ),
+            (
+                "a signal's type",
+                signals.filter(|signals| matches!(signals, Value::Table(_))),
+            ),
+            ("a workflow's field", workflow.and(table.get("fields"))),
+            ("a workflow's index", workflow.and(table.get("index"))),
+        ];
+        all.into_iter().find_map(|(name, value)| value.map(|_| name))
+    }
+
     pub(super) fn parse_at(text: &str, level: ApplyLevel) -> Result<Self, SchemaError> {
         let fail = |problem: String| SchemaError {
             problems: vec![problem],
@@ -252,7 +276,7 @@ fn read_schema(table: Table, level: ApplyLevel, problems: &mut Vec<String>) -> S
     let service = top.text_required("service");
     let workflow = handlers::read_workflow(&mut top);
     let mut fields = match workflow {
-        Some(_) => super::workflow::Workflow::fields(),
+        Some(_) => handlers::read_run_fields(&mut top),
         None => top.named("fields", |name, inner| read_field(name, inner, 0)),
     };
     let children = top.named("child_relation", |field, inner| {

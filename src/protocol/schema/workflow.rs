@@ -7,6 +7,17 @@ use crate::workflow::HANDLER;
 /// The values of a run's field `state`.
 pub const STATES: [&str; 6] = ["pending", "running", "parked", "completed", "failed", "cancelled"];
 
+/// The fields that the cluster sets in a run's document, by name.
+#[rustfmt::skip]
+const OWN_FIELDS: [&str; 13] = [
+    "cancelling", "dropped", "ended", "entries", "error", "parent", "postponed", "result", "run", "started", "state", "untaken", "waiting",
+];
+
+/// Whether the cluster sets this field of a run. The run publishes all others.
+pub fn is_own_field(name: &str) -> bool {
+    OWN_FIELDS.contains(&name)
+}
+
 /// The settings of a workflow.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
@@ -17,15 +28,29 @@ pub struct Workflow {
     pub input: Option<FieldType>,
     /// The names of its signals. `None` allows all.
     pub signals: Option<Vec<String>>,
+    /// The types of those signals that have one.
+    pub signal_types: Vec<(String, FieldType)>,
+    /// Whether a key without a started run takes signals.
+    pub early_signals: bool,
 }
 
 impl Workflow {
     /// Checks the input of a run.
     pub fn check_input(&self, json: &str) -> Result<(), String> {
-        let found = self.input.as_ref().map(|kind| check_value("input", kind, json));
-        found
-            .filter(|found| !found.is_empty())
-            .map_or(Ok(()), |found| Err(tell(&found)))
+        check("input", self.input.as_ref(), json)
+    }
+
+    /// The declared type of a signal.
+    pub fn signal_type(&self, name: &str) -> Option<&FieldType> {
+        self.signal_types
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, kind)| kind)
+    }
+
+    /// Checks the value of a signal.
+    pub fn check_signal(&self, name: &str, json: &str) -> Result<(), String> {
+        check(name, self.signal_type(name), json)
     }
 
     /// The handler through which workers take runs. Nothing can call it.
@@ -39,31 +64,33 @@ impl Workflow {
 
     /// The fields of a run's document, by name.
     pub(super) fn fields() -> Vec<Field> {
-        let text = || FieldType::String {
-            min_length: None,
-            max_length: None,
+        let kind = |name| match name {
+            "cancelling" => FieldType::Boolean,
+            "started" | "ended" => FieldType::Timestamp,
+            "entries" | "postponed" => FieldType::Integer { min: None, max: None },
+            "result" | "untaken" | "dropped" => FieldType::Json,
+            "state" => FieldType::Enum(STATES.map(String::from).to_vec()),
+            _ => FieldType::String {
+                min_length: None,
+                max_length: None,
+            },
         };
-        let fields = [
-            ("cancelling", FieldType::Boolean),
-            ("ended", FieldType::Timestamp),
-            ("entries", FieldType::Integer { min: None, max: None }),
-            ("error", text()),
-            ("parent", text()),
-            ("result", FieldType::Json),
-            ("run", text()),
-            ("started", FieldType::Timestamp),
-            ("state", FieldType::Enum(STATES.map(String::from).to_vec())),
-            ("waiting", text()),
-        ];
-        let field = |(name, kind): (&str, FieldType)| Field {
+        let field = |name: &'static str| Field {
             name: name.to_owned(),
-            kind,
+            kind: kind(name),
             required: name == "state",
             default: None,
             index: name == "state",
         };
-        fields.map(field).to_vec()
+        OWN_FIELDS.map(field).to_vec()
     }
+}
+
+fn check(place: &str, kind: Option<&FieldType>, json: &str) -> Result<(), String> {
+    let found = kind.map(|kind| check_value(place, kind, json));
+    found
+        .filter(|found| !found.is_empty())
+        .map_or(Ok(()), |found| Err(tell(&found)))
 }
 
 impl Schema {
@@ -86,7 +113,19 @@ mod tests {
                 "workflow.input = { type = 'integer', min = 2, max = 1 }",
                 "workflow.input",
             ),
-            ("workflow = {}\nfields.n.type = 'integer'", "fields: a workflow"),
+            (
+                "workflow = {}\nfields.state.type = 'integer'",
+                "fields.state: the cluster sets",
+            ),
+            (
+                "workflow = {}\nfields.n = { type = 'integer', default = 1 }",
+                "fields.n: a run starts without",
+            ),
+            ("workflow.signals.'a b'.type = 'json'", "workflow.signals"),
+            (
+                "workflow.signals.go = { type = 'integer', min = 2, max = 1 }",
+                "workflow.signals.go",
+            ),
             ("workflow = {}\nhandler.h = {}", "handler: a workflow"),
         ] {
             let error = Schema::parse(&format!("service = 'a'\n{table}"))

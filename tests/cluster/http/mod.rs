@@ -13,7 +13,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 mod access;
 mod batches;
-pub mod clients;
 mod console;
 mod details;
 mod discovery;

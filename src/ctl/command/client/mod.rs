@@ -1,5 +1,4 @@
-//! `isxctl client generate`: one source file for the HTTP gateway, with the cluster's schemas as types. `runtime.py` and `runtime.ts` are the
-//! part that is always the same; `source.rs` writes the rest.
+//! `isxctl client generate`: the cluster's schemas as types for the Python and TypeScript packages.
 mod source;
 
 use clap::Subcommand;
@@ -15,15 +14,13 @@ use source::{Language, Services};
 /// What to do about clients in other languages.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ClientCommand {
-    /// Print a typed client for the cluster's services
-    #[command(
-        before_help = "Examples:\n  isxctl client generate --lang python > isx.py\n  isxctl client generate --lang python --package > schema.py"
-    )]
+    /// Print the types of the cluster's services for the isx-client package
+    #[command(before_help = "Examples:\n  isxctl client generate --lang python --package > schema.py")]
     Generate {
         /// Language to generate
         #[arg(long, value_enum)]
         lang: Language,
-        /// Print types for the isx-client package instead of a standalone client
+        /// Confirm that the file is for the package; there is no standalone client
         #[arg(long)]
         package: bool,
         /// In TypeScript, type the numbers that you read as number | bigint | Decimal, for values that a float cannot hold
@@ -38,6 +35,10 @@ pub(crate) async fn run(env: &Environment, command: ClientCommand) -> Ended {
         package,
         exact_numbers,
     } = command;
+    if !package {
+        let text = "the standalone client is gone, because it rounded numbers: install the package isx-client, and pass --package";
+        return Err(CtlError::new(exit::USAGE, text).next("isxctl client generate --lang python --package > schema.py"));
+    }
     let client = env.connect().await?;
     let (known, map) = (records(&client, None).await, client.cached_map());
     client.close().await;
@@ -53,7 +54,7 @@ pub(crate) async fn run(env: &Environment, command: ClientCommand) -> Ended {
         services.insert(record.schema.service, Some(schema));
     }
     services.retain(|name, _| index::parts(name).is_none());
-    let source = source::generate(lang, &services, package, exact_numbers);
+    let source = source::generate(lang, &services, exact_numbers);
     if env.wants_document() {
         return env.print_json(&json!({"schema": "isx.client/1", "source": source}));
     }

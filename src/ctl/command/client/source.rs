@@ -12,7 +12,7 @@ pub(super) type Services = BTreeMap<String, Option<Schema>>;
 pub enum Language {
     /// Python 3.11 or later
     Python,
-    /// TypeScript for Node.js 18 or later
+    /// TypeScript for Node.js 20 or later
     Typescript,
 }
 
@@ -36,8 +36,8 @@ impl Member {
 
 /// Python's keywords, and what a client object has already or would be mistaken for.
 const RESERVED: &str = "and as assert async await break class close constructor continue def del elif else except finally for from global \
-    if import in is lambda nonlocal not or pass property raise return then try while with yield";
-const RESERVED_BY_PACKAGE: &str = "batch cluster get_many isx metrics openapi resolve service";
+    if import in is lambda nonlocal not or pass property raise return then try while with yield \
+    batch cluster get_many isx metrics openapi resolve service";
 
 const PYTHON_HEAD: &str = r#""""Written by `isxctl client generate --package`. Generate it again when a schema changes."""
 # ruff: noqa
@@ -101,8 +101,7 @@ enum Form {
 
 struct Generator<'a> {
     language: Language,
-    /// The file imports the client package instead of containing a client.
-    is_for_package: bool,
+
     /// Numbers that the program reads have the types that can hold any of them.
     has_exact_numbers: bool,
     services: &'a Services,
@@ -113,19 +112,12 @@ struct Generator<'a> {
 }
 
 /// The whole file.
-pub(super) fn generate(
-    language: Language,
-    services: &Services,
-    is_for_package: bool,
-    has_exact_numbers: bool,
-) -> String {
-    let reserved = [RESERVED, if is_for_package { RESERVED_BY_PACKAGE } else { "" }].join(" ");
+pub(super) fn generate(language: Language, services: &Services, has_exact_numbers: bool) -> String {
     let generator = Generator {
         language,
-        is_for_package,
         has_exact_numbers,
         services,
-        names: Names(reserved.split_whitespace().map(str::to_owned).collect()),
+        names: Names(RESERVED.split_whitespace().map(str::to_owned).collect()),
         objects: BTreeMap::new(),
         types: String::new(),
     };
@@ -138,7 +130,7 @@ impl Generator<'_> {
         for (service, schema) in self.services {
             let arguments = match schema {
                 Some(schema) => self.declare(schema),
-                None => vec![self.language.object(); 2 + usize::from(self.is_for_package)],
+                None => vec![self.language.object(); 3],
             };
             properties.push((self.names.of_member(service), arguments.join(", "), literal(service)));
         }
@@ -148,24 +140,19 @@ impl Generator<'_> {
             }));
             format!("\n\nclass {class}:\n    \"\"\"The cluster's services.\"\"\"\n{lines}")
         };
-        let typescript = |base: &str, make: &str, first: &str| {
+        let typescript = || {
             let lines = String::from_iter(properties.iter().map(|(name, arguments, service)| {
-                format!("  readonly {name} = {make}<{arguments}>({first}{service});\n")
+                format!("  readonly {name} = this.service<{arguments}>({service});\n")
             }));
-            format!("\n/** The cluster's services. */\nexport class Client extends {base} {{\n{lines}}}\n")
+            format!("\n/** The cluster's services. */\nexport class Client extends isx.Client {{\n{lines}}}\n")
         };
-        let (head, client) = match (self.language, self.is_for_package) {
-            (Language::Python, false) => (include_str!("runtime.py"), python("Client(Transport)", "Service")),
-            (Language::Typescript, false) => (
-                include_str!("runtime.ts"),
-                typescript("Transport", "new Service", "this, "),
-            ),
-            (Language::Python, true) => (
+        let (head, client) = match self.language {
+            Language::Python => (
                 PYTHON_HEAD,
                 python("Client(isx.Client)", "isx.Service")
                     + &python("AsyncClient(isx.AsyncClient)", "isx.AsyncService"),
             ),
-            (Language::Typescript, true) => (TYPESCRIPT_HEAD, typescript("isx.Client", "this.service", "")),
+            Language::Typescript => (TYPESCRIPT_HEAD, typescript()),
         };
         [head, &self.types, &client].concat()
     }
@@ -173,26 +160,20 @@ impl Generator<'_> {
     /// Declares the types of one service, and returns the type arguments of its `Service`.
     fn declare(&mut self, schema: &Schema) -> Vec<String> {
         let children = Vec::from_iter(schema.children.iter().map(|relation| self.children(schema, relation)));
-        let forms: &[_] = match self.is_for_package {
-            true => &[
-                ("document", Form::Stored),
-                ("input", Form::Input),
-                ("patch", Form::Patch),
-            ],
-            false => &[("document", Form::Input), ("patch", Form::Patch)],
-        };
         let mut arguments = Vec::new();
-        for &(suffix, form) in forms {
+        for (suffix, form) in [
+            ("document", Form::Stored),
+            ("input", Form::Input),
+            ("patch", Form::Patch),
+        ] {
             let mut members = self.members(schema, form);
             if form != Form::Stored {
                 members.extend_from_slice(&children);
             }
             arguments.push(self.record(&[&schema.service, suffix], &members));
         }
-        if self.is_for_package {
-            self.calls(schema);
-            self.handlers(schema, &arguments[0]);
-        }
+        self.calls(schema);
+        self.handlers(schema, &arguments[0]);
         arguments
     }
 
@@ -292,7 +273,7 @@ impl Generator<'_> {
     fn kind(&mut self, place: &str, kind: &FieldType, form: Form) -> String {
         let (language, is_read) = (self.language, matches!(form, Form::Stored | Form::Shared));
         // TypeScript has no arithmetic on a union of `number` and `bigint`.
-        let may_be_wide = self.is_for_package && (self.has_exact_numbers || !is_read);
+        let may_be_wide = self.has_exact_numbers || !is_read;
         match kind {
             FieldType::String { .. } | FieldType::Timestamp => language.text().to_owned(),
             FieldType::Integer { min, max } => {
@@ -303,10 +284,10 @@ impl Generator<'_> {
                     .pick("int", if is_wide { "isx.Integer" } else { "number" })
                     .to_owned()
             }
-            FieldType::Number { .. } if self.is_for_package => language
+            FieldType::Number { .. } => language
                 .pick("isx.Number", if may_be_wide { "isx.Numeric" } else { "number" })
                 .to_owned(),
-            FieldType::Number { .. } => language.pick("float", "number").to_owned(),
+
             FieldType::Boolean => language.pick("bool", "boolean").to_owned(),
             FieldType::Json | FieldType::Index(_) => language.pick("Any", "unknown").to_owned(),
             FieldType::Enum(values) => {

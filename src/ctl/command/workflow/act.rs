@@ -1,4 +1,4 @@
-//! `workflow start`, `signal` and `cancel`.
+//! `workflow start`, `signal`, `cancel` and `retry`.
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -15,8 +15,7 @@ use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, InboxWrite};
 use isx_protocol::request::Write;
-use isx_protocol::schema::Raw;
-use isx_protocol::workflow::{CANCEL, SIGNAL, START, check_value, message_data};
+use isx_protocol::workflow::{CANCEL, RETRY, SIGNAL, START, check_value, message_data, signal_data};
 
 impl Json {
     pub(super) fn read(&mut self, what: &str) -> Result<String, CtlError> {
@@ -82,10 +81,10 @@ pub(super) async fn signal(
     env: &Environment,
     client: &Client,
     run: &Run,
-    (name, value): (&str, &str),
+    (name, value, may_be_early): (&str, &str, bool),
     id: Option<RequestId>,
 ) -> Ended {
-    let data = message_data(&[("name", &Raw::text(name).0), ("value", value)]);
+    let data = signal_data(name, value, may_be_early);
     let (id, dry_run) = (id.unwrap_or_else(RequestId::fresh), env.global.dry_run);
     let is_early = send(env, client, run, (SIGNAL, data), id).await?["started"] == false;
     let document = json!({
@@ -109,9 +108,13 @@ pub(super) async fn cancel(
     client: &Client,
     run: &Run,
     reason: Option<String>,
-    force: bool,
+    (force, children): (bool, bool),
 ) -> Ended {
-    let data = Bytes::from(json!({"reason": reason, "force": force}).to_string());
+    let mut data = json!({"reason": reason, "force": force});
+    if children {
+        data["children"] = true.into();
+    }
+    let data = Bytes::from(data.to_string());
     let check = |reply: Value| match reply["accepted"] == false {
         true => Err(
             CtlError::new(exit::CONFLICT, format!("cannot cancel {}: it has ended", run.name())).next(command!(
@@ -126,6 +129,10 @@ pub(super) async fn cancel(
         check(send(env, client, run, (CANCEL, data.clone()), RequestId::fresh()).await?)?;
     }
     match force {
+        true if children => env.consent(&format!(
+            "end {} and its children without their compensations",
+            run.name()
+        ))?,
         true => env.consent(&format!("end {} without its compensations", run.name()))?,
         false => env.agreed(),
     }
@@ -144,4 +151,18 @@ pub(super) async fn cancel(
         (false, false) => "is asked to stop",
     };
     env.print_either(&document, &format!("{}   {text}\n", run.name()))
+}
+
+pub(super) async fn retry(env: &Environment, client: &Client, run: &Run) -> Ended {
+    let reply = send(env, client, run, (RETRY, Bytes::from_static(b"{}")), RequestId::fresh()).await?;
+    let (is_retried, dry_run) = (reply["retried"] != false, env.global.dry_run);
+    let document = json!({
+        "schema": "isx.workflow.retry/1", "workflow": run.workflow, "key": run.key, "retried": is_retried, "dryRun": dry_run,
+    });
+    let verb = match (is_retried, dry_run) {
+        (false, _) => "is running, and needs no retry",
+        (true, true) => "would continue",
+        (true, false) => "continues",
+    };
+    env.print_either(&document, &format!("{}   {verb}\n", run.name()))
 }

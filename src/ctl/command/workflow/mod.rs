@@ -1,4 +1,4 @@
-//! `isxctl workflow`: starts, signals, cancels and shows the runs of workflows.
+//! `isxctl workflow`: starts, signals, cancels, retries and shows the runs of workflows.
 mod act;
 pub(crate) mod read;
 
@@ -33,7 +33,7 @@ pub enum WorkflowCommand {
         #[command(flatten)]
         input: Json,
     },
-    /// Send a signal to a run, which may start later
+    /// Send a signal to a run
     #[command(before_help = "Examples:\n  isxctl workflow signal trip t-1 approve --data '\"yes\"'")]
     Signal {
         /// Which run.
@@ -47,6 +47,9 @@ pub enum WorkflowCommand {
         /// Retry an earlier signal under its id, without sending it twice
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
+        /// Keep the signal for a run that has not been started yet
+        #[arg(long)]
+        early: bool,
     },
     /// Ask a run to stop and compensate
     #[command(before_help = "Examples:\n  isxctl workflow cancel trip t-1 --because \"the customer called\"")]
@@ -60,7 +63,16 @@ pub enum WorkflowCommand {
         /// End the run at once, without its code or its compensations
         #[arg(long)]
         force: bool,
+        /// With --force, also end the runs that it waits for
+        #[arg(long, requires = "force")]
+        children: bool,
     },
+    /// Continue a failed or a parked run, with the same idempotency keys
+    #[command(
+        before_help = "Examples:\n  isxctl workflow retry trip t-1",
+        after_help = "The run repeats the operations that failed last. A run that has compensated cannot be retried."
+    )]
+    Retry(Run),
     /// Wait for a run's end, and print its result
     #[command(
         before_help = "Examples:\n  isxctl workflow result trip t-1 --timeout 5m",
@@ -85,6 +97,9 @@ pub enum WorkflowCommand {
         /// Include only runs in this state; the index that finds them lags
         #[arg(long, value_parser = PossibleValuesParser::new(STATES))]
         state: Option<String>,
+        /// Include only runs whose published fields meet this condition; repeatable
+        #[arg(long = "where", value_name = "CONDITION")]
+        conditions: Vec<String>,
         /// Include only keys with this prefix
         #[arg(long, default_value = "")]
         prefix: String,
@@ -156,6 +171,7 @@ async fn dispatch(env: &Environment, client: &Client, command: WorkflowCommand, 
         ..
     }
     | Result(Run { workflow, .. })
+    | Retry(Run { workflow, .. })
     | Show {
         run: Run { workflow, .. },
         ..
@@ -172,16 +188,30 @@ async fn dispatch(env: &Environment, client: &Client, command: WorkflowCommand, 
     match command {
         Start { run, .. } => act::start(env, client, &run, json).await,
         Signal {
-            run, name, request_id, ..
-        } => act::signal(env, client, &run, (&name, json), request_id).await,
-        Cancel { run, because, force } => act::cancel(env, client, &run, because, force).await,
+            run,
+            name,
+            request_id,
+            early,
+            ..
+        } => act::signal(env, client, &run, (&name, json, early), request_id).await,
+        Cancel {
+            run,
+            because,
+            force,
+            children,
+        } => act::cancel(env, client, &run, because, (force, children)).await,
+        Retry(run) => act::retry(env, client, &run).await,
         Result(run) => read::result(env, client, &run).await,
         Show { run, last } => read::show(env, client, &run, last).await,
         List {
             workflow,
             state,
+            mut conditions,
             prefix,
             limit,
-        } => read::list(env, client, &workflow, (state, prefix), limit).await,
+        } => {
+            conditions.extend(state.map(|state| format!("state={state}")));
+            read::list(env, client, &workflow, (conditions, prefix), limit).await
+        }
     }
 }

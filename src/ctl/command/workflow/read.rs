@@ -1,5 +1,5 @@
 //! `workflow result`, `show` and `list`.
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use isx_client::{Client, Query};
 use isx_protocol::ask;
 use isx_protocol::inbox::CallState;
 use isx_protocol::schema::Document;
+use isx_protocol::schema::workflow::is_own_field;
 use isx_protocol::units::parse_instant;
 use isx_protocol::workflow::{JournalCursor, outcome_id};
 
@@ -41,6 +42,9 @@ pub(crate) struct Status {
     error: Option<String>,
     #[serde(default)]
     pub(crate) cancelling: bool,
+    /// The number of signals of each name that the function has not taken.
+    #[serde(default)]
+    untaken: BTreeMap<String, u64>,
 }
 
 impl Status {
@@ -52,6 +56,14 @@ impl Status {
     fn detail(&self) -> Option<String> {
         let waiting = self.waiting.as_ref().map(|waiting| format!("waits for {waiting}"));
         self.error.clone().or(waiting)
+    }
+
+    fn untaken(&self) -> Option<String> {
+        let texts = self
+            .untaken
+            .iter()
+            .map(|(name, count)| format!("{} {name}", counted(*count as usize, "signal")));
+        (!self.untaken.is_empty()).then(|| Vec::from_iter(texts).join(", "))
     }
 
     fn line(&self, run: &Run) -> String {
@@ -169,7 +181,7 @@ fn describe(entry: &Document<'_>) -> (String, String) {
         Some(match member {
             "until" => format!("until {}", timestamp(json.parse().ok()?)),
             "error" | "reason" => format!("{member}: {}", entry.text(member)?),
-            "cancelled" | "force" => member.to_owned(),
+            "cancelled" | "force" | "retried" => member.to_owned(),
             "amount" | "reservation" => format!("{member} {json}"),
             _ => json.to_owned(),
         })
@@ -185,6 +197,7 @@ fn describe(entry: &Document<'_>) -> (String, String) {
         "cancelled",
         "force",
         "until",
+        "retried",
     ];
     let details = Vec::from_iter(members.into_iter().filter_map(detail));
     (Vec::from_iter(words).join(" "), details.join(", "))
@@ -207,8 +220,13 @@ pub(super) async fn show(env: &Environment, client: &Client, run: &Run, last: u3
         ("ended", time(status.ended.as_ref())),
         ("parent", status.parent.clone()),
         ("result", fields.field("result").map(cut)),
+        ("untaken", status.untaken()),
     ];
-    for (name, fact) in facts {
+    let published = fields.fields().filter(|(name, _)| !is_own_field(name));
+    for (name, fact) in facts
+        .into_iter()
+        .chain(published.map(|(name, json)| (name, Some(cut(json)))))
+    {
         text.extend(fact.map(|fact| format!("  {name:8} {}\n", visible::cell(&fact))));
     }
     let parsed = entries
@@ -240,12 +258,12 @@ pub(super) async fn list(
     env: &Environment,
     client: &Client,
     workflow: &str,
-    (state, prefix): (Option<String>, String),
+    (conditions, prefix): (Vec<String>, String),
     limit: Limit,
 ) -> Ended {
     let mut query = Query::new(workflow).limit(1_000);
     query.prefix = prefix;
-    query.conditions.extend(state.map(|state| format!("state={state}")));
+    query.conditions.extend(conditions);
     let is_table = matches!(env.format(), Format::Table | Format::Wide);
     let most = limit
         .limit

@@ -185,12 +185,16 @@ impl ShardGroup {
                     revision_offset,
                     records,
                     age_ms,
+                    outage_ms,
                 },
                 _,
             ) => {
+                let can_postpone =
+                    isx_protocol::released::ApplyLevel::of(self.cluster.levels.progress().active).controls_runs();
+                let outage_ms = if can_postpone { *outage_ms } else { 0 };
                 self.admit_records(shard, records.len())?;
                 let replica = self.shards.replicas.get(&shard).ok_or_else(not_leader)?;
-                let rows = load::rows(replica, *first, (*revision_offset, *age_ms), records)
+                let rows = load::rows(replica, *first, (*revision_offset, *age_ms, outage_ms), records)
                     .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
                 Command::Load { first: *first, rows }
             }

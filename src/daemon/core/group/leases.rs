@@ -78,7 +78,7 @@ impl ShardGroup {
         if workflow::is_workflow(&rules)
             && let Some(page) = workflow::read(&entity, None, self.clock.wall_ms, state)?
         {
-            task.messages[0].data = page.to_json().into();
+            task.messages[0].data = page.to_task_json(rules.level().number()).into();
         }
         let (handler, isolates) = (
             settings(&rules, &front.handler),
@@ -86,7 +86,7 @@ impl ShardGroup {
         );
         let mut assignment = Assignment::from(task);
         let task = &assignment.task;
-        let needs_defaults = task.document.is_none() && !handler.is_stateless;
+        let needs_defaults = (task.document.is_none() || task.messages.len() > 1) && !handler.is_stateless;
         assignment.defaults = rules
             .schema()
             .filter(|_| needs_defaults)

@@ -54,7 +54,7 @@ fn adds_data(change: &Change) -> bool {
         | Change::Send { .. } => true,
         Change::Commit(commit) => !commit.deletes() && !commit.parts().iter().all(adds_nothing),
         Change::Inbox(write) => match &**write {
-            InboxWrite::ToRun { action, .. } => action != isx_protocol::workflow::CANCEL,
+            InboxWrite::ToRun { action, data } => isx_protocol::workflow::adds_run(action, data),
             write => matches!(write, InboxWrite::Call { .. } | InboxWrite::CallWithDeadline { .. }),
         },
         Change::Delete | Change::Tentative(_) | Change::Activity { .. } | Change::Reindex { .. } => false,

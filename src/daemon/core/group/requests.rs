@@ -146,7 +146,9 @@ impl ShardGroup {
                     self.check_result(principal, &write.service, commit)
                 })
             }
-            InboxWrite::Turn(turn) => turn.screen(&mut |commit| self.check_result(principal, &write.service, commit)),
+            InboxWrite::Turn(turn) | InboxWrite::ReportingTurn(turn, _) => {
+                turn.screen(&mut |commit| self.check_result(principal, &write.service, commit))
+            }
             InboxWrite::Call { .. }
             | InboxWrite::CallWithDeadline { .. }
             | InboxWrite::Cancel { .. }
@@ -585,7 +587,7 @@ impl ShardGroup {
                     action: ActivityAction::SkipApplied { .. },
                     ..
                 }
-        );
+        ) || matches!(&write.change, Change::Inbox(write) if write.needs_level_4());
         if is_new && !replica.apply_level().runs_jobs() {
             return Some(isx_protocol::level::not_finalized("this write"));
         }

@@ -314,3 +314,46 @@ fn a_late_copy_of_an_order_changes_nothing_under_any_leader() {
     cluster.run(40);
     assert_eq!(cluster.ask(1, remove(4)), removed, "the user was created again");
 }
+
+#[test]
+fn the_new_abilities_of_workflows_wait_for_level_four() {
+    use isx_protocol::inbox::InboxWrite;
+    use isx_protocol::workflow::{Then, Turn, TurnEntry};
+
+    let mut cluster = Cluster::at_level(SERVED);
+    cluster.run(200);
+    let schema = |text: &str, expected| {
+        super::workflows::set_workflow("campaign", &format!("service = 'campaign'\n{text}"), expected)
+    };
+    assert!(matches!(
+        cluster.ask(1, schema("workflow = {}", 0)),
+        Response::Schemas(_)
+    ));
+    cluster.run(200);
+    let signal = |id, key| {
+        let (action, data) = ("signal".into(), r#"{"name":"go"}"#.into());
+        write(id, key, InboxWrite::ToRun { action, data }.into())
+    };
+    let is_refused = |response| matches!(response, Response::Error(_));
+    assert!(!is_refused(cluster.ask(1, signal(1 << 8, "early"))));
+    let turn = Turn {
+        after: Default::default(),
+        entries: vec![TurnEntry::parse(r#"{"kind":"withdraw","id":"1","to":"campaign/a"}"#).unwrap()],
+        waiting: String::new(),
+        then: Then::Continue,
+    };
+    let requests = [
+        schema("workflow.signals.go.type = 'json'", 1),
+        schema("workflow = {}\nfields.stage.type = 'string'", 1),
+        schema("limits.retry_window = '1d'", 1),
+        write(2 << 8, "early", InboxWrite::Turn(turn.into()).into()),
+    ];
+    for request in requests {
+        assert!(refusal(cluster.ask(1, request)).contains("finalize"));
+    }
+    cluster.upgrade();
+    assert!(is_refused(cluster.ask(1, signal(3 << 8, "late"))));
+    assert!(!is_refused(
+        cluster.ask(1, schema("workflow.signals.go.type = 'json'", 1))
+    ));
+}

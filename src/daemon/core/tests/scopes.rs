@@ -132,7 +132,7 @@ pub(super) fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Need
                         results.clear();
                         return Needs::WholeService;
                     }
-                    if let InboxWrite::Turn(turn) = &mut **change {
+                    if let InboxWrite::Turn(turn) | InboxWrite::ReportingTurn(turn, _) = &mut **change {
                         turn.entries.clear();
                         return Needs::WholeService;
                     }

@@ -29,7 +29,7 @@ fields = { state.type = "string", run.type = "string", started.type = "string", 
 handler.add = { create = true }
 "#;
 
-fn set_workflow(service: &str, text: &str, expected: u64) -> Request {
+pub(super) fn set_workflow(service: &str, text: &str, expected: u64) -> Request {
     let schemas = vec![NewSchema {
         service: service.into(),
         text: text.into(),
@@ -509,17 +509,28 @@ fn a_journal_counts_towards_the_size_of_its_shard() {
 }
 
 #[test]
-fn a_full_workflow_takes_no_starts_and_signals_but_lets_runs_end() {
+fn a_full_workflow_takes_no_new_runs_but_lets_open_ones_end() {
     let mut app = started();
     app.act("child", "start", json!({}));
     app.fill_quota();
-    for (key, action, data) in [("new", "start", json!({})), ("r", "signal", json!({"name": "go"}))] {
+    for (key, action, data) in [
+        ("new", "start", json!({})),
+        ("new", "signal", json!({"name": "go", "early": true})),
+    ] {
         let answer = app.act(key, action, data);
         assert!(
             matches!(&answer, Response::Error(error) if is_refusal(error)),
             "{answer:?}"
         );
     }
+    assert_eq!(code(app.act("r", "signal", json!({"name": "go"}))), None);
+    let signal = json!({"kind": "send", "id": "s", "to": "profile/child", "name": "signal", "data": {"name": "go"}});
+    app.turn("r", &[call("child", "c", "profile/late"), signal], Then::Continue);
+    app.cluster.run(40);
+    assert_eq!(
+        (&app.run("late")["state"], &app.run("child")["untaken"]),
+        (&json!("running"), &json!({"go": 1}))
+    );
     assert_eq!(code(app.act("r", "cancel", json!({}))), None);
     let cancel = json!({"kind": "send", "id": "2", "to": "profile/child", "name": "cancel"});
     assert_eq!(
@@ -541,3 +552,5 @@ fn an_operator_resumes_or_ends_a_parked_run() {
         assert_eq!(app.run("r")["state"], state);
     }
 }
+
+mod control;

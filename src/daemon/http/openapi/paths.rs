@@ -54,11 +54,12 @@ const OF_HANDLERS: [Route<'static>; 4] = [
 ];
 
 #[rustfmt::skip]
-const OF_WORKFLOW: [Route<'static>; 5] = [
+const OF_WORKFLOW: [Route<'static>; 6] = [
     ["post", "/{key}/run", "startRun", "Starts a run, unless the key has one", ".input", ".stored"],
     ["get", "/{key}/run", "run", "Reads a run, or waits for its end", "", ".stored"],
     ["post", "/{key}/run/signals/{name}", "signalRun", "Sends a signal to a run", "Signal", "Signalled"],
     ["post", "/{key}/run/cancel", "cancelRun", "Cancels a run, unless it has ended", "CancelRun", "RunCancelled"],
+    ["post", "/{key}/run/retry", "retryRun", "Continues a failed or a parked run", "RetryRun", "RunRetried"],
     ["get", "/{key}/run/journal", "journal", "Reads a page of a run's journal", "", "Journal"],
 ];
 
@@ -242,6 +243,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (name == "getAt", "path", "time", &json!({"type": "string", "examples": ["2h"]}), "An RFC 3339 instant, or a duration that counts back from now"),
         (["request", "reply", "cancelCall"].contains(&name), "path", "id", own_key, "The request id or Idempotency-Key of the write"),
         (name == "signalRun", "path", "name", &json!({"type": "string", "examples": ["approve"]}), "The signal's name"),
+        (name == "signalRun", "query", "early", &json!({"type": "boolean"}), "Keep the signal if the run has not been started"),
         (path.contains("{job}"), "path", "job", &json!({"type": "string", "pattern": "^op-[0-9]+$", "examples": ["op-1"]}), "The job's id"),
         (name == "skippedByJob", "query", "skip", &json!({"type": "integer", "minimum": 0, "maximum": u32::MAX}), "The `skip` of the page before"),
         (name == "journal", "query", "after", &super::workflows::cursor(), "The `cursor` of the page before"),

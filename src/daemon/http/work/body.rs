@@ -10,16 +10,16 @@ use crate::http::inbox::{WAIT, WAIT_MAX};
 use isx_protocol::commit::Commit;
 use isx_protocol::error::WireError;
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::InboxWrite;
 use isx_protocol::inbox::{HandlerResult, Outcome, PULL_HANDLERS_MAX, Pull, invalid_result};
 use isx_protocol::schema::document::{self, Document};
 use isx_protocol::syntax::parse_object;
-use isx_protocol::workflow::Turn;
 
 pub(super) type Parsed<T> = Result<T, String>;
 
 pub(super) struct Work {
     pub(super) results: Vec<Results>,
-    pub(super) turns: Vec<(Name, Turn)>,
+    pub(super) turns: Vec<(Name, InboxWrite)>,
     pub(super) extend: Vec<Extension>,
     pub(super) pull: Option<Pull>,
 }

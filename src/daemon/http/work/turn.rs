@@ -6,17 +6,21 @@ use super::body::{Object, Parsed, integer, text};
 use crate::http::Node;
 use crate::http::batch::{Name, entity_name};
 use crate::http::call::Subcall;
+use isx_protocol::activity::check_document;
 use isx_protocol::ask;
 use isx_protocol::inbox::InboxWrite;
 use isx_protocol::request::Write;
-use isx_protocol::workflow::{Then, Turn, TurnEntry};
+use isx_protocol::schema::Document;
+use isx_protocol::timer::check_name;
+use isx_protocol::workflow::{TURN_ENTRIES_MAX, Then, Turn, TurnEntry, TurnReport};
 
 /// The receipts in one answer have so many bytes of events. Workers read the others from the journals.
 const EVENTS_BYTES_MAX: usize = 2 << 20;
 
-pub(super) fn parse(json: &str) -> Parsed<(Name, Turn)> {
-    const MEMBERS: [&str; 10] = [
-        "entity", "after", "entries", "waiting", "then", "until", "result", "error", "input", "signals",
+pub(super) fn parse(json: &str) -> Parsed<(Name, InboxWrite)> {
+    const MEMBERS: [&str; 12] = [
+        "entity", "after", "entries", "waiting", "then", "until", "result", "error", "input", "signals", "fields",
+        "untaken",
     ];
     let object = Object::parse(json, &MEMBERS)?;
     let bytes = |json: &str| Bytes::copy_from_slice(json.as_bytes());
@@ -55,17 +59,42 @@ pub(super) fn parse(json: &str) -> Parsed<(Name, Turn)> {
             }
         }
     }
-    Ok((object.required("entity", entity_name)?, turn))
+    let report = TurnReport {
+        fields: object.optional("fields", fields)?.unwrap_or_default(),
+        untaken: object.optional("untaken", counts)?.unwrap_or_default(),
+    };
+    let write = match report == TurnReport::default() {
+        true => InboxWrite::Turn(Box::new(turn)),
+        false => InboxWrite::ReportingTurn(Box::new(turn), Box::new(report)),
+    };
+    Ok((object.required("entity", entity_name)?, write))
+}
+
+fn fields(json: &str) -> Parsed<Bytes> {
+    check_document(json.as_bytes()).map_err(|error| error.text)?;
+    Ok(Bytes::copy_from_slice(json.as_bytes()))
+}
+
+fn counts(json: &str) -> Parsed<Vec<(String, u64)>> {
+    let count = |(name, number): (&str, &str)| {
+        check_name(name).map_err(|error| error.text)?;
+        Ok((name.to_owned(), integer(number)?))
+    };
+    Document::parse(json.as_bytes())?
+        .fields()
+        .take(TURN_ENTRIES_MAX)
+        .map(count)
+        .collect()
 }
 
 /// Returns the receipt's first member, and its events.
 pub(super) async fn commit(
     subcall: Subcall<impl Node>,
-    ((service, key), turn): (Name, Turn),
+    ((service, key), turn): (Name, InboxWrite),
 ) -> (String, Option<String>) {
     let write = Write {
         id: subcall.id,
-        ..Write::new(&service, &key, InboxWrite::Turn(Box::new(turn)).into())
+        ..Write::new(&service, &key, turn.into())
     };
     let problem = match subcall.call().ask(ask::turn(write)).await {
         Ok(receipt) => {

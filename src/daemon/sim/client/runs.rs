@@ -1,6 +1,7 @@
 //! Clients and workers of a workflow. `check/runs.rs` judges the result.
 //!
-//! A run takes two steps, waits for a child and for a refused call, waits for a signal or a timeout, and then completes or restarts.
+//! A run takes two steps, waits for a child, a refused call and a withdrawn one, waits for a signal or a timeout, and then
+//! completes or restarts.
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite, Selection, Task};
 use isx_protocol::message::Role;
@@ -15,6 +16,8 @@ use crate::check::Violation;
 
 pub const SERVICE: &str = "profile";
 pub const SCHEMA: &str = "service = 'profile'\nworkflow.keep = '700ms'";
+/// What a run needs in the schema of the service that it calls.
+pub const IDLE_HANDLER: &str = "[handler.idle]\ncreate = true\nclients = false";
 /// Clients start the first four, and each of those starts one of the others as its child.
 const KEYS: [&str; 8] = [
     "b~run", "i~run", "q~run", "w~run", "t~child", "z~child", "c~child", "k~child",
@@ -57,8 +60,11 @@ fn next_turn(key: &str, known: &[Value], now_ms: u64, value: u64) -> (Vec<Value>
         if find("child", "3").is_none() {
             let child = json!({"kind": "child", "id": "3", "to": format!("{SERVICE}/{}", KEYS[at + 4]), "data": {"input": rounds % 2}});
             let call = json!({"kind": "call", "id": "4", "to": "campaign/b~work", "name": "unknown"});
-            return (vec![child, call], Then::Suspend(None));
-        } else if find("reply", "3").and(find("reply", "4")).is_none() {
+            // Only the withdrawal ends this call, because no worker has its handler.
+            let unwanted = json!({"kind": "call", "id": "6", "to": "campaign/i~idle", "name": "idle"});
+            let withdrawal = json!({"kind": "withdraw", "id": "6", "to": "campaign/i~idle", "reason": "it is late"});
+            return (vec![child, call, unwanted, withdrawal], Then::Suspend(None));
+        } else if ["3", "4", "6"].into_iter().any(|id| find("reply", id).is_none()) {
             return (Vec::new(), Then::Suspend(None));
         }
     }
@@ -107,10 +113,13 @@ impl Client {
                 self.write_to_run(key, to_run(workflow::START, json!({"input": input})).into())
             }
             50..72 => {
-                let data = json!({"name": "go", "value": turn.runs.next_number()});
+                let data = json!({"name": "go", "value": turn.runs.next_number(), "early": draw < 60});
                 self.write_to_run(key, to_run(workflow::SIGNAL, data).into())
             }
-            72..77 => self.write_to_run(key, to_run(workflow::CANCEL, json!({"force": draw == 72})).into()),
+            72..77 => {
+                let data = json!({"force": draw < 74, "children": draw == 73});
+                self.write_to_run(key, to_run(workflow::CANCEL, data).into())
+            }
             77 => self.write_to_run(key, Change::Delete),
             _ => {
                 let (request, wait_ms) = (workflow::outcome_id(key), self.rng.u32(..300));

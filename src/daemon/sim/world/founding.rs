@@ -218,10 +218,13 @@ impl World {
                 schemas: match options.families {
                     true => schemas::drawn(options.seed, options.indexes, options.parks),
                     false if options.workflows => [
-                        (calls::SERVICE, calls::SCHEMA),
-                        (crate::client::runs::SERVICE, crate::client::runs::SCHEMA),
+                        (
+                            calls::SERVICE,
+                            [calls::SCHEMA, crate::client::runs::IDLE_HANDLER].concat(),
+                        ),
+                        (crate::client::runs::SERVICE, crate::client::runs::SCHEMA.to_owned()),
                     ]
-                    .map(|(service, text)| (service.to_owned(), text.to_owned()))
+                    .map(|(service, text)| (service.to_owned(), text))
                     .into(),
                     false if options.handlers => vec![(calls::SERVICE.to_owned(), calls::SCHEMA.to_owned())],
                     false if options.bank => vec![("campaign".to_owned(), crate::client::bank::SCHEMA.to_owned())],

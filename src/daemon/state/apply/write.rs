@@ -80,7 +80,11 @@ impl Applier<'_, '_, '_> {
                 return Ok(outcome_unknown(write.id));
             }
             let rules = self.judge()?;
-            let receipt = workflow::turn::apply(position, turn, context, &rules, self.rows, &mut delta)?;
+            let report = match &**change {
+                InboxWrite::ReportingTurn(_, report) => Some(&**report),
+                _ => None,
+            };
+            let receipt = workflow::turn::apply(position, (turn, report), context, &rules, self.rows, &mut delta)?;
             self.record(delta);
             return Ok(receipt.map_or_else(Response::Error, |receipt| InboxResponse::Turn(receipt).into()));
         }

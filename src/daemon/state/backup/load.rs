@@ -31,7 +31,7 @@ pub fn loaded(shard: &ShardState) -> Option<u64> {
 pub fn rows(
     shard: &ShardState,
     first: u64,
-    (revision_offset, age_ms): (u64, u64),
+    (revision_offset, age_ms, outage_ms): (u64, u64, u64),
     records: &[u8],
 ) -> Result<Vec<(Bytes, Bytes)>, String> {
     let (range, mut place) = (
@@ -43,6 +43,7 @@ pub fn rows(
         place = place.saturating_add(1);
         Ok(Record::parse(line, range)?
             .aged(age_ms)
+            .postponed(outage_ms)
             .into_row(range, place, revision_offset))
     };
     json::lines(records).map(row).collect()

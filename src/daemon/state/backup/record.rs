@@ -340,6 +340,20 @@ impl Record {
         self
     }
 
+    /// Lets a workflow's open run know the time since the backup, by which its waits are postponed.
+    pub fn postponed(mut self, outage_ms: u64) -> Self {
+        if let Data::Entity(Entity {
+            document: Some(document),
+            ..
+        }) = &mut self.data
+            && outage_ms > 0
+            && let Some(postponed) = workflow::report::postponed(document, outage_ms)
+        {
+            *document = postponed;
+        }
+        self
+    }
+
     /// The head of an entity that exists.
     pub fn live(&self) -> Option<&Entity> {
         match &self.data {

@@ -326,6 +326,10 @@ impl<'a, C: Cluster> Restore<'a, C> {
 
     /// Loads one chunk, which follows `first` records of its shard. Every run divides a chunk into the same requests.
     pub async fn load(&self, shard: &Shard, mut first: u64, mut chunk: Bytes) -> Result<(), WireError> {
+        let mut schemas = self.manifest.catalog.schemas.iter().rev();
+        let newest = schemas.find(|record| record.schema.service == shard.range.service());
+        let is_workflow =
+            newest.is_some_and(|record| record.schema.parse().is_ok_and(|schema| schema.workflow().is_some()));
         while !chunk.is_empty() {
             let (mut length, mut count) = (0, 0);
             for line in json::lines(&chunk) {
@@ -339,6 +343,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
                 revision_offset: self.state.revision_offset,
                 records: chunk.split_to(length),
                 age_ms: self.age_ms,
+                outage_ms: if is_workflow { self.age_ms } else { 0 },
             };
             first += count;
             let loaded = shard_state(self.cluster.ask(self.step(shard, load)).await)?.loaded;

@@ -230,6 +230,9 @@ impl Directory {
             let text = format!("there is no service `{}`; nothing was changed", new.service);
             return Err(WireError::new(Code::NoService, text));
         }
+        if let Some(setting) = schemas.iter().find_map(|new| Schema::new_setting(&new.text)) {
+            self.require_level_4(setting)?;
+        }
         let mut command = self.catalog.draft(schemas, allow_breaking, (by, because, wall_ms))?;
         command.indexes = self.draft_indexes(&command, map);
         match self.too_many_schemas(&command) {

@@ -164,6 +164,7 @@ pub(crate) fn data_of(body: &Body) -> Option<Excerpt> {
             data
         }
         Body::Refused { action, reason, .. } => json!({"action": action, "reason": reason}),
+        Body::Retract { reason, .. } => json!({"reason": reason}),
         Body::Cancelled { by } | Body::Withdrawn { by, .. } => json!({"by": by}),
         Body::ReplyTo { reply, .. } => return data_of(&Body::sent_again(reply.as_deref()?.clone())),
     };

@@ -1,10 +1,10 @@
 //! Reads `[handler.NAME]`, `[timer.NAME]`, `[workflow]`, `direct_writes` and `drop_refused`.
 use super::{Reader, read_field, read_type};
 use crate::inbox::HandlerName;
-use crate::schema::FieldType;
 use crate::schema::handler::{Handler, TimerRule, Trigger};
 use crate::schema::source::Value;
-use crate::schema::workflow::Workflow;
+use crate::schema::workflow::{Workflow, is_own_field};
+use crate::schema::{Field, FieldType};
 use crate::timer::{Schedule, Timer, check_name};
 use crate::units::{ENTITY_TTL, SpanRange, millis};
 
@@ -28,7 +28,15 @@ pub(super) fn read(top: &mut Reader, is_workflow: bool) -> (Vec<Handler>, bool) 
 /// Reads `[workflow]`, and refuses the tables that cannot stand beside it.
 pub(super) fn read_workflow(top: &mut Reader) -> Option<Workflow> {
     let workflow = top.one("workflow", |inner| {
-        let signals = inner.texts("signals");
+        let is_typed = matches!(inner.table.get("signals"), Some(Value::Table(_)));
+        let (signals, mut signal_types) = match is_typed {
+            true => {
+                let typed = inner.named("signals", |name, signal| (name, read_type(signal, 1)));
+                (Some(typed.iter().map(|(name, _)| name.clone()).collect()), typed)
+            }
+            false => (inner.texts("signals"), Vec::new()),
+        };
+        signal_types.retain(|(_, kind)| *kind != FieldType::Json);
         for error in signals.iter().flatten().filter_map(|name| check_name(name).err()) {
             inner.problem("signals", error.text);
         }
@@ -36,16 +44,38 @@ pub(super) fn read_workflow(top: &mut Reader) -> Option<Workflow> {
             keep_ms: span(inner, "keep", ENTITY_TTL).unwrap_or(KEEP_MS),
             input: inner.one("input", |input| read_type(input, 1)),
             signals,
+            signal_types,
+            early_signals: inner.flag("early_signals"),
         }
     })?;
-    for key in Vec::from_iter(top.table.keys().filter(|key| *key != "drop_refused").cloned()) {
+    let is_foreign = |key: &&String| !["drop_refused", "fields", "index"].contains(&key.as_str());
+    for key in Vec::from_iter(top.table.keys().filter(is_foreign).cloned()) {
         top.table.remove(&key);
         top.problem(
             &key,
-            "a workflow's schema has only `service`, `workflow` and `drop_refused`",
+            "a workflow's schema has only `service`, `workflow`, `fields`, `index` and `drop_refused`",
         );
     }
     Some(workflow)
+}
+
+/// The cluster's own fields of a run, and those that the run can publish.
+pub(super) fn read_run_fields(top: &mut Reader) -> Vec<Field> {
+    let mut fields = Workflow::fields();
+    for field in top.named("fields", |name, inner| read_field(name, inner, 0)) {
+        let place = format!("fields.{}", field.name);
+        if is_own_field(&field.name) {
+            top.problem(&place, "the cluster sets this field of a run; choose another name");
+        } else if field.required || field.default.is_some() {
+            top.problem(
+                &place,
+                "a run starts without its fields, so none is required or has a default",
+            );
+        } else {
+            fields.push(field);
+        }
+    }
+    fields
 }
 
 pub(super) fn read_drop_refused(top: &mut Reader) -> Vec<String> {

@@ -36,19 +36,3 @@ run_examples() {
     isxctl service create account --schema "$OLD"/source/examples/worker.toml
     "$OLD"/examples/worker | has 'ada cannot send 100: insufficient funds'
 }
-
-# `use_generated_client LANGUAGE URL` runs the release's own test, which loses the answer to a write and resolves it.
-use_generated_client() {
-    local tools=$REPO/target/clients/node_modules arguments=($2 dev/ca.pem dev/admin.pem dev/admin.key)
-    isxctl service create advertiser; isxctl service create class
-    isxctl schema apply --yes -f advertiser.toml -f campaign.toml -f profile.toml
-    cp "$OLD"/source/tests/cluster/http/clients/use.* .; touch cut
-    if [ $1 = python ]; then
-        isxctl client generate --lang python > isx.py; python3 use.py "${arguments[@]}"
-    else
-        isxctl client generate --lang typescript > isx.ts
-        "$tools"/.bin/tsc --strict --skipLibCheck --module node16 --lib es2022 --typeRoots "$tools/@types" use.ts
-        node use.js "${arguments[@]}"
-    fi
-    await 'isxctl profile get p-1'
-}

@@ -1,15 +1,12 @@
 //! The commands and the compiled programs of the previous release work against a cluster that was upgraded and finalized.
 use std::fs;
-use std::net::SocketAddr;
 
 use super::PREVIOUS;
-use crate::http::clients::proxy;
 use crate::support::{Release, Sandbox, repository};
 
 /// Three nodes that the previous release founded and that now run this build. Scripts have the functions of `finalized.sh`.
 pub struct Finalized {
     home: Sandbox,
-    gateway: SocketAddr,
     preamble: String,
 }
 
@@ -24,12 +21,8 @@ impl Finalized {
         home.sh(&format!(
             "{preamble}; old isxctl cluster init --name dev --nodes n1={a}@a,n2={b}@b,n3={c}@c --out dev"
         ));
-        let gateway = home.open_gateway("dev/n1");
-        let cluster = Self {
-            home,
-            gateway,
-            preamble,
-        };
+        home.open_gateway("dev/n1");
+        let cluster = Self { home, preamble };
         cluster.sh("upgrade");
         cluster
     }
@@ -77,16 +70,6 @@ fn every_command_of_25c77517_works_with_the_new_isxctl() {
 #[ignore = "sweep"]
 fn the_compiled_examples_of_25c77517_work() {
     Finalized::with_isxctl("old").sh("run_examples");
-}
-
-#[test]
-#[ignore = "sweep"]
-fn the_generated_clients_of_25c77517_work() {
-    for language in ["python", "typescript"] {
-        let cluster = Finalized::with_isxctl("old");
-        let address = proxy(cluster.gateway, cluster.home.path("cut"));
-        cluster.sh(&format!("use_generated_client {language} https://{address}"));
-    }
 }
 
 #[test]

@@ -78,7 +78,7 @@ isxctl bench --service load --clients 2 --keys 20 --duration 1 --warmup 0 --veri
 
 # Monitoring, settings and access.
 isxctl why s-2; isxctl events; isxctl doctor; isxctl top; isxctl heat; isxctl slow; isxctl audit; isxctl metrics
-isxctl console; isxctl client generate --lang python; isxctl man --out pages
+isxctl console; isxctl client generate --lang python --package; isxctl man --out pages
 echo '{"op":"put","service":"load","key":"k","document":{}}' | isxctl batch -f -
 isxctl shard hot; isxctl shard history s-2; isxctl replica promote s-2 --on n4
 exits 5 isxctl shard skip-entry s-2 --index 5 --term 1 --dry-run

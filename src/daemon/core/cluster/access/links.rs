@@ -180,6 +180,7 @@ impl Links<'_> {
                 | Body::Reply { .. }
                 | Body::Withdrawn { .. }
                 | Body::ReplyTo { .. }
+                | Body::Retract { .. }
                 | Body::Answer { .. } => {}
             }
         }

@@ -119,7 +119,7 @@ impl AccessControl {
                 .is_ok_and(|schema| schema.is_some_and(|schema| schema.has_actions_or_timers()))
         {
             let text = format!(
-                "only an admin can put back an entity of {}, because that bypasses its actions and timers",
+                "only an admin can put back an entity of {}, because that bypasses its actions and timers; an import with --ignore saved writes it anew",
                 write.service
             );
             return Err(WireError::new(Code::Forbidden, text));

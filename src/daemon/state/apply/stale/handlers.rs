@@ -203,6 +203,25 @@ pub(super) fn runs() -> Vec<Case> {
         r.run(due(r));
     });
     cases.push(sleep);
+    let reporting = |replica: &Replica, step, count| {
+        let Change::Inbox(write) = turn(replica, Some(step), Then::Continue) else {
+            unreachable!()
+        };
+        let report = isx_protocol::workflow::TurnReport {
+            untaken: vec![("go".into(), count)],
+            ..Default::default()
+        };
+        inbox(InboxWrite::ReportingTurn(
+            Box::new(write.as_turn().unwrap().clone()),
+            Box::new(report),
+        ))
+    };
+    cases.push(
+        case("turn with a report", &start, start.writing(reporting(&start, "a", 1)))
+            .behind("another worker's report", move |r| r.write(reporting(r, "b", 2))),
+    );
+    let fail = |r: &mut Replica| r.write(turn(r, Some("a"), Then::Fail("no".into())));
+    cases.extend(both_ids("retry a run", &start.then(fail), to_run("retry", "{}"), fail));
     // The answer to a call of this run.
     let run: serde_json::Value = serde_json::from_slice(&start.document()).unwrap();
     let answer = Body::Answer {

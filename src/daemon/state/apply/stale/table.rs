@@ -96,7 +96,7 @@ table! {
     InboxWrite {
         Call | CallWithDeadline | Cancel | Retry | Skip | Clear => handlers::calls,
         Results | EarlyResults => handlers::results,
-        Turn | ToRun => handlers::runs,
+        Turn | ReportingTurn | ToRun => handlers::runs,
     }
     Outcome { Done | Refused | Failed => handlers::results, }
     Then { Continue | Suspend | Complete | Fail | Cancelled | Restart | Park => handlers::runs, }

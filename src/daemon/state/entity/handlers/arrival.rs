@@ -66,6 +66,8 @@ pub(crate) fn arrive(
     let (data, kind) = match &letter.body {
         // A run takes its messages at once.
         _ if schema.workflow().is_some() => return Ok(Arrival::Apply),
+        // It must overtake the call that it takes back.
+        Body::Retract { .. } => return Ok(Arrival::Apply),
         Body::Call { action, params } | Body::Ask { action, params, .. }
             if let Some(handler) = schema.handler(action) =>
         {

@@ -1,5 +1,8 @@
 //! Ends a message before its handler has a result: a call at the caller's request or at its deadline, and a timer's with its entity.
+use std::ops::Range;
+
 use bytes::Bytes;
+use isx_protocol::activity::Body;
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
@@ -7,7 +10,7 @@ use isx_protocol::inbox::Origin;
 use isx_protocol::key::Position;
 
 use super::results::Handling;
-use super::{Header, Inbox, Kind, Queued, view};
+use super::{Header, Inbox, Kind, Queued, backlog_row, view};
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::effects::Rules;
@@ -32,8 +35,12 @@ pub(crate) fn apply(
     let Some(mark) = mark.filter(|_| inbox.header.place <= context.change_at) else {
         return Ok(());
     };
+    // A call that was queued below level 3 has no number, so the queue is searched.
+    let Header { first, next, .. } = inbox.header;
     let number = mark[..].try_into().ok().map(u64::from_be_bytes);
-    let Some(call) = remove(&mut inbox, request, number, state)? else {
+    let numbers = number.map_or(first..next, |number| number.max(first)..number + 1);
+    let is_it = |queued: &Queued| queued.message.origin == Origin::Call(request) && queued.kind != Kind::Cancelled;
+    let Some(call) = remove(&mut inbox, &is_it, numbers, state)? else {
         return Ok(());
     };
     let mut handling = Handling::new(subject, context, rules, state, delta);
@@ -41,17 +48,15 @@ pub(crate) fn apply(
     handling.advance(inbox)
 }
 
-/// Takes a call out of the inbox. A call that was queued below level 3 has no `number`, so the queue is searched.
+/// Takes a call out of the inbox. It has one of these numbers, or is set aside.
 fn remove(
     inbox: &mut Inbox,
-    request: RequestId,
-    number: Option<u64>,
+    is_it: &dyn Fn(&Queued) -> bool,
+    numbers: Range<u64>,
     state: &mut dyn State,
 ) -> Result<Option<Queued>, StateError> {
-    let is_it = |queued: &Queued| queued.message.origin == Origin::Call(request) && queued.kind != Kind::Cancelled;
-    let Header { first, next, .. } = inbox.header;
-    for number in number.map_or(first..next, |number| number.max(first)..number + 1) {
-        let index = number - first;
+    for number in numbers {
+        let index = number - inbox.header.first;
         let Some(call) = inbox.get(index, state)? else { break };
         if !is_it(&call) {
             continue;
@@ -63,7 +68,7 @@ fn remove(
         leave_placeholder(inbox, number, &call, state);
         return Ok(Some(call));
     }
-    let parked = view::set_aside(inbox, None, 1, &is_it, state)?.pop();
+    let parked = view::set_aside(inbox, None, 1, is_it, state)?.pop();
     parked.iter().for_each(|call| inbox.set_aside(call, -1, state));
     Ok(parked)
 }
@@ -166,6 +171,31 @@ pub(crate) fn timers_of(
 }
 
 impl Handling<'_> {
+    /// Refuses a run's call, unless it has left the inbox.
+    pub(crate) fn retract(&mut self, run: &Position, token: &str, reason: &str) -> Result<(), StateError> {
+        let mut inbox = Inbox::load(&self.subject.position, self.state)?;
+        let is_it = |queued: &Queued| {
+            (match &queued.kind {
+                Kind::Asked(its) => its == token,
+                Kind::Declarative(letter) => matches!(&letter.body, Body::Ask { token: its, .. } if its == token),
+                _ => false,
+            }) && matches!(&queued.message.origin, Origin::Message { from, .. } if from == run)
+        };
+        let is_queued = self.state.get(&backlog_row(&inbox.entity, run))?.is_some();
+        let numbers = if is_queued {
+            inbox.header.first..inbox.header.next
+        } else {
+            0..0
+        };
+        // With a later place, the log is being applied again over newer rows.
+        if inbox.header.place <= self.context.change_at
+            && let Some(call) = remove(&mut inbox, &is_it, numbers, self.state)?
+        {
+            self.refuse(&call, Code::NotAccepted, reason)?;
+            self.advance(inbox)?;
+        }
+        Ok(())
+    }
     /// Ends the callbacks that wait for an entity which has just been deleted. A refusal that one of them was for is parked.
     pub(super) fn end_callbacks(&mut self, inbox: &mut Inbox) -> Result<(), StateError> {
         let rules = self.rules;

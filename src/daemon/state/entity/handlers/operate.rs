@@ -52,7 +52,10 @@ pub(crate) fn apply(
                 delta,
             )?);
         }
-        InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } | InboxWrite::Turn(_) => {
+        InboxWrite::Results { .. }
+        | InboxWrite::EarlyResults { .. }
+        | InboxWrite::Turn(_)
+        | InboxWrite::ReportingTurn(..) => {
             return refuse(Code::BadRequest, "results have no dry run");
         }
         InboxWrite::Retry(selection) => (selection, None),

@@ -93,13 +93,13 @@ pub fn adds_data(parcel: &Parcel) -> bool {
 }
 
 /// Whether a parcel has to wait while its receiver's service is over its quota. Answers, sums and settlements do not: they finish
-/// work that was admitted. Nor does the cancellation of a run.
+/// work that was admitted. Nor does anything that an open run needs: its signals, its calls and its children.
 pub fn adds_work(parcel: &Parcel, is_for_run: bool) -> bool {
     let Content::Letters { letters, .. } = &parcel.content else {
         return puts_entry(parcel);
     };
     let is_new_work = |letter: Letter| match letter.body {
-        Body::Call { action, .. } | Body::Ask { action, .. } => !is_for_run || action != isx_protocol::workflow::CANCEL,
+        Body::Call { action, params } => !is_for_run || isx_protocol::workflow::adds_run(&action, &params),
         body => matches!(body, Body::Put { .. } | Body::Merge { .. }),
     };
     let mut letters = letters
@@ -262,6 +262,7 @@ fn may_cause(letter: &Letter) -> bool {
         | Body::Refused { .. }
         | Body::Withdrawn { .. }
         | Body::ReplyTo { .. }
+        | Body::Retract { .. }
         | Body::Cancelled { .. } => false,
     }
 }

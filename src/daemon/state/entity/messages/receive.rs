@@ -115,6 +115,10 @@ pub(super) fn take(
             None => {}
         }
     }
+    if let Body::Retract { token, reason, .. } = &letter.body {
+        Handling::new(subject, context, rules, state, delta).retract(&parcel.from, token, reason)?;
+        return Ok(true);
+    }
     let expires = subject.head.expires.is_some();
     let mut draft = subject.draft(context, letter.depth, state);
     // These are never refused: what became of the operation is the answer.

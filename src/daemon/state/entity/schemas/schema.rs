@@ -136,6 +136,7 @@ impl Rules for BySchema<'_> {
             | Body::Answer { .. }
             | Body::Withdrawn { .. }
             | Body::ReplyTo { .. }
+            | Body::Retract { .. }
             | Body::Cancelled { .. } => receive_plainly(body, draft),
         }
     }

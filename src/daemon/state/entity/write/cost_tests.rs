@@ -238,6 +238,11 @@ fn a_parcel_makes_no_more_than_its_bound() {
             returned: Some(Box::new(Returned::Put { document: object() })),
         },
         Body::Cancelled { by: name.clone() },
+        Body::Retract {
+            token: name.clone(),
+            reason: name.clone(),
+            ends_run: true,
+        },
         Body::Withdrawn {
             by: name.clone(),
             message: Some(Box::new(Returned::Put { document: object() })),

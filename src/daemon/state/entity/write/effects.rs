@@ -143,6 +143,7 @@ pub fn receive_plainly(body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
         | Body::Reply { .. }
         | Body::Withdrawn { .. }
         | Body::ReplyTo { .. }
+        | Body::Retract { .. }
         | Body::Answer { .. } => {}
         Body::Detach { .. }
         | Body::Call { .. }

@@ -12,7 +12,7 @@ use isx_protocol::schema::workflow::Workflow;
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::tentative::Stage as ReservationStage;
 use isx_protocol::timer::check_name;
-use isx_protocol::workflow::{CANCEL, SIGNAL, START};
+use isx_protocol::workflow::{CANCEL, RETRY, SIGNAL, START};
 use isx_protocol::{codec, json};
 
 use super::{Cause, End, Record, Run, Running, Stage, WAKE, answer_to_waiters, quoted, record, send_answer};
@@ -70,6 +70,20 @@ impl Handling<'_> {
                         )?;
                     }
                     _ => {}
+                }
+            }
+            (
+                Body::Retract {
+                    token,
+                    reason,
+                    ends_run,
+                },
+                Origin::Message { from, .. },
+            ) => {
+                let (cause, waiter) = (self.cause_of((origin, letter)), (from.clone(), token.clone()));
+                let is_awaited = |running: &Running| *ends_run && running.run.waiters.contains(&waiter);
+                if let Some(running) = Running::load(self)?.filter(is_awaited) {
+                    running.force_end(reason, true, cause)?;
                 }
             }
             (Body::Answer { token, outcome }, _) => {
@@ -176,8 +190,11 @@ impl Handling<'_> {
         };
         let members: &[&str] = match action {
             START => &["input"],
+            SIGNAL if rules.level().guards_signals() => &["name", "value", "early"],
             SIGNAL => &["name", "value"],
+            CANCEL if rules.level().controls_runs() => &["reason", "force", "children", "after"],
             CANCEL => &["reason", "force"],
+            RETRY if rules.level().controls_runs() => &[],
             _ => {
                 let text = format!("{name} is a run, which takes start, signal and cancel, but no `{action}`");
                 return refuse(Code::NotAccepted, text);
@@ -204,8 +221,15 @@ impl Handling<'_> {
             let text = format!("{name} has messages from before its service became a workflow; skip them first");
             return refuse(Code::NotAccepted, text);
         }
-        if run.as_ref().is_none_or(|run| run.stage == Stage::Pending) && action == CANCEL {
-            return refuse(Code::NotFound, format!("{name} has not been started"));
+        if run.as_ref().is_none_or(|run| run.stage == Stage::Pending) && action != START {
+            if action != SIGNAL {
+                return refuse(Code::NotFound, format!("{name} has not been started"));
+            } else if rules.level().guards_signals() && !workflow.early_signals && !flag(&data, "early")? {
+                let text = format!(
+                    "{name} has not been started, or is no longer kept; only an early signal can precede the start"
+                );
+                return refuse(Code::NotFound, text);
+            }
         }
         let run = run.unwrap_or_else(|| Run {
             incarnation: if head.version > 0 {
@@ -215,17 +239,21 @@ impl Handling<'_> {
             },
             ..Run::default()
         });
-        let running = Running {
-            handling: self,
-            counted: journal.bytes,
-            journal,
-            run,
-        };
+        let running = Running::new(self, journal, run);
         match action {
             START => running.start(workflow, data.field("input").unwrap_or("null"), caller, cause),
             SIGNAL => running.signal(workflow, &data, cause),
+            RETRY => running.retry(cause),
             _ => running.cancel(&data, cause),
         }
+    }
+}
+
+fn flag(data: &Document<'_>, name: &str) -> Result<bool, Stop> {
+    match data.field(name) {
+        Some("true") => Ok(true),
+        Some("false" | "null") | None => Ok(false),
+        Some(_) => refuse(Code::AgainstSchema, format!("`{name}` must be true or false")),
     }
 }
 
@@ -239,7 +267,7 @@ fn digest(json: &str) -> u64 {
 }
 
 impl Running<'_, '_> {
-    fn wake_and_commit(mut self, reason: &str, cause: Cause) -> Result<(), StateError> {
+    pub(super) fn wake_and_commit(mut self, reason: &str, cause: Cause) -> Result<(), StateError> {
         self.wake(reason)?;
         let wake_ms = self.run.wake_ms;
         self.commit(cause, None, wake_ms)
@@ -313,6 +341,9 @@ impl Running<'_, '_> {
     pub(super) fn append_signal(&mut self, data: &Document<'_>) {
         let member = |name| (name, data.field(name).unwrap_or("null"));
         self.append_event(SIGNAL, &[member("name"), member("value")]);
+        if self.handling.rules.level().guards_signals() {
+            self.report.count_signal(&data.text("name").unwrap_or_default());
+        }
     }
 
     fn signal(mut self, workflow: &Workflow, data: &Document<'_>, cause: Cause) -> Result<Option<Bytes>, Stop> {
@@ -329,6 +360,9 @@ impl Running<'_, '_> {
         if self.run.stage == Stage::Ended {
             return refuse(Code::NotAccepted, format!("{run} has ended, and takes no signals"));
         }
+        workflow
+            .check_signal(&name, data.field("value").unwrap_or("null"))
+            .or_else(|why| refuse(Code::AgainstSchema, why))?;
         (self.journal.check_space(1, data.encoded_len())).or_else(|why| refuse(Code::TooLarge, why))?;
         self.append_signal(data);
         let reply = format!(r#"{{"started":{}}}"#, self.is_open());
@@ -337,30 +371,29 @@ impl Running<'_, '_> {
     }
 
     fn cancel(mut self, data: &Document<'_>, cause: Cause) -> Result<Option<Bytes>, Stop> {
-        let is_forced = match data.field("force") {
-            Some("true") => true,
-            Some("false" | "null") | None => false,
-            Some(_) => return refuse(Code::AgainstSchema, "`force` must be true or false"),
-        };
+        let (is_forced, with_children) = (flag(data, "force")?, flag(data, "children")?);
         let reason = match (data.field("reason"), data.text("reason")) {
             (_, Some(reason)) => reason_text(&reason),
             (Some("null") | None, _) => "the run was cancelled".to_owned(),
             _ => return refuse(Code::AgainstSchema, "`reason` must be a string"),
         };
+        if let Some(after) = data.text("after") {
+            let (position, after) = (&self.handling.subject.position, after.parse().unwrap_or_default());
+            if self.run.stage == Stage::Ended && self.journal.has(position, after, self.handling.state)? {
+                self.end_children(after, &reason)?;
+            }
+            return Ok(Some(r#"{"accepted":false}"#.into()));
+        }
         let is_repeated = self.is_open() && self.run.is_cancelling && !is_forced;
         let repeated = if is_repeated { r#","repeated":true"# } else { "" };
         let reply = format!(r#"{{"accepted":{}{repeated}}}"#, self.is_open());
         // A second request would interrupt the run's compensation.
-        if self.is_open() && !is_repeated {
+        if self.is_open() && is_forced {
+            self.force_end(&reason, with_children, cause)?;
+        } else if self.is_open() && !is_repeated {
             self.run.is_cancelling = true;
-            self.append_event(
-                CANCEL,
-                &[("reason", &quoted(&reason)), ("force", &is_forced.to_string())],
-            );
-            match is_forced {
-                true => self.commit(cause, Some(End::Cancelled(&reason)), None)?,
-                false => self.wake_and_commit(CANCEL, cause)?,
-            }
+            self.append_event(CANCEL, &[("reason", &quoted(&reason)), ("force", "false")]);
+            self.wake_and_commit(CANCEL, cause)?;
         }
         Ok(Some(reply.into()))
     }

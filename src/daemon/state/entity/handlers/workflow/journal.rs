@@ -20,6 +20,8 @@ const BYTES_MAX: u64 = 512 << 20;
 /// A page ends with the entry that reaches this size. Unit: bytes.
 const PAGE_BYTES: usize = 256 << 10;
 const PAGE_ENTRIES: u64 = 2_000;
+const TAIL_ENTRIES_MAX: u64 = 4_000;
+const TAIL_BYTES_MAX: usize = 1 << 20;
 
 /// Where a journal's rows are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +121,71 @@ impl Journal {
         }
         page.has_more = page.end.entries < self.end.entries;
         Ok(page)
+    }
+
+    /// The index from which on each entry is an event or is chosen, and the entry before it, which is empty if there is none. `None`
+    /// if those entries are too many for one write.
+    pub(super) fn tail(
+        &self,
+        run: &Position,
+        is_chosen: impl Fn(&[u8]) -> bool,
+        state: &dyn State,
+    ) -> Result<Option<(u64, Bytes)>, StateError> {
+        let mut bytes = 0;
+        for index in (0..self.end.entries).rev() {
+            let entry = self.entry(run, index, state)?;
+            if !entry.is_event && !is_chosen(&entry.json) {
+                return Ok(Some((index + 1, entry.json)));
+            }
+            bytes += entry.json.len();
+            if bytes > TAIL_BYTES_MAX || self.end.entries - index > TAIL_ENTRIES_MAX {
+                return Ok(None);
+            }
+        }
+        Ok(Some((0, Bytes::new())))
+    }
+
+    /// Searches as far back as [`Self::tail`] does.
+    pub(super) fn last_index(
+        &self,
+        run: &Position,
+        is_wanted: impl Fn(&[u8]) -> bool,
+        state: &dyn State,
+    ) -> Result<Option<u64>, StateError> {
+        let mut bytes = 0;
+        for index in (self.end.entries.saturating_sub(TAIL_ENTRIES_MAX)..self.end.entries).rev() {
+            let entry = self.entry(run, index, state)?;
+            if is_wanted(&entry.json) {
+                return Ok(Some(index));
+            }
+            bytes += entry.json.len();
+            if bytes > TAIL_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Changes the entries from this index on. Their cursors change too, so no worker continues from what it has read of them.
+    pub(super) fn rewrite(
+        &mut self,
+        run: &Position,
+        from: u64,
+        change: impl Fn(Bytes) -> Bytes,
+        state: &mut dyn State,
+    ) -> Result<(), StateError> {
+        let old: Vec<Entry> = (from..self.end.entries)
+            .map(|index| self.entry(run, index, state))
+            .collect::<Result<_, _>>()?;
+        if let Some(before) = from.checked_sub(1) {
+            self.end.checksum = self.entry(run, before, state)?.checksum;
+        }
+        self.end.entries = from;
+        for entry in old {
+            self.bytes -= entry.json.len() as u64;
+            self.append(run, change(entry.json), entry.is_event, state);
+        }
+        Ok(())
     }
 
     /// Starts an empty journal.

@@ -5,8 +5,10 @@
 //! Queued j number  an entry of the journal
 //! ```
 //! The entity's document shows the record to clients. Its inbox holds one message while the run needs a worker.
+mod control;
 pub(crate) mod events;
 pub mod journal;
+pub(crate) mod report;
 pub mod turn;
 
 use std::sync::Arc;
@@ -26,6 +28,7 @@ use isx_protocol::workflow::{HANDLER, JournalCursor, JournalPage, TurnState, out
 use serde::{Deserialize, Serialize};
 
 use self::journal::Journal;
+use self::report::Report;
 use super::results::Handling;
 use super::{Inbox, Kind, Queued, cancel, row};
 use crate::entity::document::subject::Subject;
@@ -36,6 +39,7 @@ use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Lasts, outcome};
 use crate::entity::write::effects::Rules;
 use crate::rows::{State, StateError};
+use isx_protocol::error::WireError;
 
 pub(crate) const RECORD: u8 = b'w';
 /// The timer of a suspended run, and its action.
@@ -128,19 +132,31 @@ struct Running<'h, 'a> {
     /// The journal's size before this change. Unit: bytes.
     counted: u64,
     run: Run,
+    report: Report,
+}
+
+impl Run {
+    /// Names a call of this run.
+    fn token(&self, operation: &str) -> String {
+        format!("{:032x}/{operation}", self.id.0)
+    }
 }
 
 impl<'h, 'a> Running<'h, 'a> {
     /// `None` if the entity is no run.
     fn load(handling: &'h mut Handling<'a>) -> Result<Option<Self>, StateError> {
         let Record { journal, run } = record(&handling.subject.position, handling.state)?;
-        let counted = journal.bytes;
-        Ok(run.map(|run| Self {
+        Ok(run.map(|run| Self::new(handling, journal, run)))
+    }
+
+    fn new(handling: &'h mut Handling<'a>, journal: Journal, run: Run) -> Self {
+        Self {
+            report: Report::of(handling.subject, handling.rules.schema()),
+            counted: journal.bytes,
             handling,
             journal,
-            counted,
             run,
-        }))
+        }
     }
 
     fn is_open(&self) -> bool {
@@ -153,6 +169,9 @@ impl<'h, 'a> Running<'h, 'a> {
         event.set("kind", quoted(kind));
         event.set("at", self.handling.context.wall_ms.to_string());
         members.iter().for_each(|(name, json)| event.set(name, *json));
+        if self.report.postponed_ms > 0 {
+            event.set("postponed", self.report.postponed_ms.to_string());
+        }
         let position = &self.handling.subject.position;
         self.journal.append(position, event.encode(), true, self.handling.state);
     }
@@ -233,7 +252,16 @@ impl<'h, 'a> Running<'h, 'a> {
         if let Some(End::Completed(result)) = end.filter(|end| !matches!(end, End::Completed("null"))) {
             document.set("result", *result);
         }
+        self.report.add_to(&mut document);
         document.encode()
+    }
+
+    /// Why the indexes cannot take the run's document.
+    fn check_document(&self) -> Result<Result<(), WireError>, StateError> {
+        let handling = &*self.handling;
+        let mut draft = handling.subject.draft(handling.context, 0, handling.state);
+        (draft.document, draft.kind, draft.is_run) = (Some(Some(self.document(None))), Some(ChangeKind::Put), true);
+        outcome(handling.rules.follow(&mut draft))
     }
 
     /// Stores the run, and makes a version of its document. `wake_ms` is the time that its timer is to have.
@@ -244,6 +272,10 @@ impl<'h, 'a> Running<'h, 'a> {
                 self.suspend()?;
             }
             self.run.stage = Stage::Ended;
+        }
+        // A later schema can have an index that a published value does not fit.
+        if self.report.has_published() && self.check_document()?.is_err() {
+            self.report.remove_published();
         }
         let (document, is_open) = (self.document(end.as_ref()), self.is_open());
         let Handling {
@@ -266,7 +298,7 @@ impl<'h, 'a> Running<'h, 'a> {
             let timer = wake_ms.map(|at_ms| Timer::new(WAKE, Schedule::At(at_ms)));
             drafted = drafted.and_then(|()| schedule::replace(WAKE, timer, false, &mut draft));
         }
-        // The schema of a workflow is fixed, and every value in the document has been checked.
+        // Every value in the document has been checked.
         let unfit = |error| StateError::Malformed(format!("the document of the run {}: {error}", draft.position));
         outcome(drafted)?.map_err(unfit)?;
         let decided = draft.decided();

@@ -11,7 +11,8 @@ use isx_protocol::key::Position;
 use isx_protocol::reservation::Reservation;
 use isx_protocol::schema::Document;
 use isx_protocol::workflow::{
-    CANCEL, HANDLER, JournalCursor, JournalPage, SIGNAL, Then, Turn, TurnEntry, TurnReceipt, TurnState,
+    CANCEL, HANDLER, JournalCursor, JournalPage, SIGNAL, SIGNAL_GRACE_MS, Then, Turn, TurnEntry, TurnReceipt,
+    TurnReport, TurnState,
 };
 
 use super::{End, Running, Stage, is_workflow, quoted, record};
@@ -36,7 +37,7 @@ type Acknowledgement<'t> = (&'t str, Result<Reservation, String>);
 /// A refusal changes nothing, and the worker sends the turn again.
 pub fn apply(
     entity: Position,
-    turn: &Turn,
+    (turn, report): (&Turn, Option<&TurnReport>),
     context: Context,
     rules: &dyn Rules,
     state: &mut dyn State,
@@ -47,7 +48,7 @@ pub fn apply(
     let is_current = subject.head.changed_at <= context.change_at && is_workflow(rules);
     let mut handling = Handling::new(&mut subject, context, rules, state, delta);
     let taken = match Running::load(&mut handling)?.filter(|_| is_current) {
-        Some(running) => outcome(running.take(turn))?,
+        Some(running) => outcome(running.take(turn, report))?,
         None => Ok(TurnState::Stale),
     };
     subject.store(state, delta);
@@ -67,7 +68,7 @@ pub fn apply(
 }
 
 impl Running<'_, '_> {
-    fn take(mut self, turn: &Turn) -> Result<TurnState, Stop> {
+    fn take(mut self, turn: &Turn, report: Option<&TurnReport>) -> Result<TurnState, Stop> {
         let digest = twox_hash::XxHash3_64::oneshot(&codec::encode(turn));
         let (position, wall_ms) = (self.handling.subject.position.clone(), self.handling.context.wall_ms);
         // A turn without entries can equal an earlier one, and is safe to apply again.
@@ -84,17 +85,32 @@ impl Running<'_, '_> {
             return Ok(TurnState::Stale);
         }
         let has_unseen_events = turn.after != self.journal.end;
+        let unseen = match has_unseen_events && self.handling.rules.level().guards_signals() {
+            true => self.unseen_signals(turn.after)?,
+            false => Vec::new(),
+        };
+        if !unseen.is_empty() && is_beaten(turn, &unseen) {
+            return Ok(TurnState::Stale);
+        }
+        let unfit = report
+            .map_or(Ok(None), |report| self.publish(&report.fields))?
+            .map(Then::Park);
         let bytes = turn.entries.iter().map(|entry| entry.json.len()).sum();
         let is_last = !matches!(turn.then, Then::Continue | Then::Suspend(_) | Then::Park(_));
         let (entries, then) = match self.journal.check_space(turn.entries.len(), bytes) {
             Err(why) if !is_last => (&[][..], &Then::Park(why)),
-            _ => (&turn.entries[..], &turn.then),
+            _ => (&turn.entries[..], unfit.as_ref().unwrap_or(&turn.then)),
         };
         let late_signals = match then {
             Then::Restart { .. } => self.signals_after(turn.after)?,
             _ => None,
         };
         let acknowledgements = self.apply_effects(entries)?;
+        let untaken = report.map_or(&[][..], |report| &report.untaken);
+        self.report.set_untaken(untaken, late_signals.is_some());
+        if late_signals.is_none() {
+            unseen.iter().for_each(|(name, _)| self.report.count_signal(name));
+        }
         for entry in entries {
             self.journal
                 .append(&position, entry.json.clone(), false, self.handling.state);
@@ -156,6 +172,36 @@ impl Running<'_, '_> {
         Ok(state)
     }
 
+    /// The name and the time of each signal after the cursor, as far as one page has them.
+    fn unseen_signals(&self, cursor: JournalCursor) -> Result<Vec<(String, u64)>, StateError> {
+        let page = self
+            .journal
+            .page(&self.handling.subject.position, cursor, true, self.handling.state)?;
+        let signal = |json: &Bytes| {
+            let event = Document::parse(json)
+                .ok()
+                .filter(|event| event.text("kind").is_some_and(|kind| kind == SIGNAL))?;
+            Some((event.text("name")?.into_owned(), event.field("at")?.parse().ok()?))
+        };
+        Ok(page.entries.iter().filter_map(signal).collect())
+    }
+
+    /// Sets the published fields. Otherwise it returns why the run is parked.
+    fn publish(&mut self, fields: &[u8]) -> Result<Option<String>, StateError> {
+        if fields.is_empty() {
+            return Ok(None);
+        }
+        let before = self.report.clone();
+        let checked = match self.report.publish(fields, self.handling.rules.schema()) {
+            Ok(()) => self.check_document()?.map_err(|error| error.text),
+            refused => refused,
+        };
+        Ok(checked.err().map(|why| {
+            self.report = before;
+            reason_text(&format!("its fields cannot be published: {why}"))
+        }))
+    }
+
     /// The action and the data of the turn's event in the timeline.
     fn summary(&self, entries: &[TurnEntry], action: &str, state: TurnState) -> (String, Vec<u8>) {
         if !self.handling.delta.history.is_on {
@@ -179,7 +225,7 @@ impl Running<'_, '_> {
         } = &mut *self.handling;
         let (mut draft, mut acknowledgements) = (subject.draft(*context, 0, *state), Vec::new());
         draft.is_handler = true;
-        for effect in entries.iter().flat_map(|entry| &entry.effect) {
+        for (entry, effect) in entries.iter().filter_map(|entry| Some((entry, entry.effect.as_ref()?))) {
             let Some(part) = effect.commit.parts().first() else {
                 continue;
             };
@@ -187,9 +233,14 @@ impl Running<'_, '_> {
                 Part::Send { ref to, ref body } => {
                     let body = Arc::new(match (**body).clone() {
                         Body::Call { action, params } if effect.awaits_reply => Body::Ask {
-                            token: format!("{:032x}/{}", self.run.id.0, effect.id),
+                            token: self.run.token(&effect.id),
                             action,
                             params,
+                        },
+                        _ if entry.is_withdrawal() => Body::Retract {
+                            token: self.run.token(&effect.id),
+                            reason: withdrawal_reason(&entry.json),
+                            ends_run: false,
                         },
                         body => body,
                     });
@@ -288,6 +339,32 @@ impl Running<'_, '_> {
         }
         self.begin(id_after_restart(self.run.id.0), input.trim_ascii())
     }
+}
+
+/// Whether the turn begins with a timeout, and one of the signals that the function listened for has arrived in time.
+fn is_beaten(turn: &Turn, signals: &[(String, u64)]) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Timeout {
+        until: u64,
+        signals: Vec<String>,
+    }
+    let is_patch = |entry: &&TurnEntry| TurnEntry::label(&entry.json).starts_with("patch");
+    let first = turn.entries.iter().find(|entry| !is_patch(entry));
+    let timeout = first.and_then(|entry| serde_json::from_slice::<Timeout>(&entry.json).ok());
+    timeout.is_some_and(|timeout| {
+        let last_ms = timeout.until.saturating_add(SIGNAL_GRACE_MS);
+        signals
+            .iter()
+            .any(|(name, at_ms)| *at_ms <= last_ms && timeout.signals.contains(name))
+    })
+}
+
+fn withdrawal_reason(json: &[u8]) -> String {
+    let entry = Document::parse(json).unwrap_or_else(|_| Document::empty());
+    reason_text(&format!(
+        "the call was withdrawn: {}",
+        entry.text("reason").unwrap_or_default()
+    ))
 }
 
 pub fn id_after_restart(id: u128) -> u128 {
