@@ -3,6 +3,7 @@
 import json
 from dataclasses import dataclass, field
 from decimal import Decimal
+from typing import Annotated
 
 import isx
 import models
@@ -159,7 +160,7 @@ def test_each_way_to_call_returns_the_declared_type():
     answer = reply({"request": "r-1", "state": "replied", "version": 2, "reply": {"owner": "Ada"}})
     with isx.Client(Node(answer).url) as client:
         carts, message = client.service("plain-cart"), models.fill_plain("k", PlainCart("Ada"))
-        replies = [client.invoke(message), carts.call(message).reply, carts.submit(message).result()]
+        replies = [client.invoke(message), carts.invoke(message), carts.submit(message).result()]
     assert replies == [PlainCart("Ada")] * 3
 
 
@@ -172,3 +173,18 @@ def test_a_number_that_becomes_a_boolean_is_a_change():
         flag.state.is_set = True
 
     assert json.dumps(outcome(Flag, convert, {"is_set": 1})) == '{"commit": {"patch": {"is_set": true}}}'
+
+
+def test_a_state_that_would_be_lost_or_converted_fails_the_attempt():
+    class Cents(pydantic.BaseModel):
+        total: Annotated[int, pydantic.PlainSerializer(lambda units: units * 100)] = 0
+
+    def add(entity, _):
+        entity.state.total += 5
+
+    def revive(entity, message):
+        entity.delete()
+        add(entity, message)
+
+    assert "total is 5, and would become 500" in outcome(Cents, add, {"total": 0})["error"]
+    assert "after delete()" in outcome(Cents, revive, {"total": 0})["error"]

@@ -112,10 +112,10 @@ def test_only_a_well_formed_traceparent_is_sent(given):
     service.update("k", lambda _: {}, traceparent=given)
     service.put("k", {}, traceparent=given)
     client.batch([("s/k", isx.Commit())], traceparent=given)
-    for call in service.call, service.invoke, service.submit:
+    for call in service.invoke, service.submit:
         call("k", "h", traceparent=given)
     sent = [request.headers["traceparent"] for request in node.requests[1:]]
-    assert sent == [given if given == TRACEPARENT else None] * 6
+    assert sent == [given if given == TRACEPARENT else None] * 5
     with pytest.raises(TypeError, match="traceparent"):
         service.put("k", {}, traceparent=TRACEPARENT.encode())
 

@@ -1,3 +1,4 @@
+import re
 from pathlib import Path
 
 import isx
@@ -11,7 +12,9 @@ def test_released_names_and_signatures_remain():
     files, known = sorted(RELEASES.glob("*/python.txt")), set(current())
     assert files
     for file in files:
-        assert [fact for fact in file.read_text().splitlines() if fact not in known] == [], file
+        broken = [line for line in file.with_name("broken.txt").read_text().splitlines() if not line.startswith("#")]
+        lost = [fact for fact in file.read_text().splitlines() if fact not in known]
+        assert [fact for fact in lost if not any(re.match(pattern, fact) for pattern in broken)] == [], file
     assert [name for name in isx.__all__ if not hasattr(isx, name)] == []
 
 

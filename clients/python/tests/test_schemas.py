@@ -1,4 +1,5 @@
 import tomllib
+import uuid
 from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
 from typing import Optional
@@ -7,8 +8,9 @@ import isx
 import models
 import pydantic
 import pytest
-from isx._json import dumps, loads
-from isx._models import from_json, hints_of, to_json
+from isx._codec import decode
+from isx._json import dumps, loads, to_json
+from isx._types import hints_of
 
 SCHEMAS = {name: tomllib.loads(text, parse_float=Decimal) for name, text in models.app.schemas().items()}
 LINE = {
@@ -80,12 +82,12 @@ def test_a_workflow():
     assert SCHEMAS["echo-plain"] == {"service": "echo-plain", "workflow": workflow}
 
 
-@pytest.mark.parametrize("encode", [dumps, to_json])
+@pytest.mark.parametrize("encode", [dumps, lambda cart: to_json(cart, False)])
 @pytest.mark.parametrize("kinds", [(models.PlainCart, models.Line), (models.ModelCart, models.ModelLine)])
 def test_each_value_comes_back(kinds, encode):
     cart = models.filled(*kinds)
     document = loads(encode(cart).encode())
-    assert from_json(document, kinds[0]) == cart
+    assert decode(document, kinds[0]) == cart
     # Otherwise a start that another process repeats would have another input.
     assert document["tags"] == list("abcdefgh")
 
@@ -96,7 +98,7 @@ def test_each_value_comes_back(kinds, encode):
         (("x", Optional[int]), "M.x can be None, which isx stores as a missing field"),  # noqa: UP045
         (("x", int | None, field(default=1)), "M.x can be None"),
         (("x", list[make_dataclass("Inner", [("y", int | None)])]), r"M\.x\.y can be None"),
-        (("x", complex), "M: JSON cannot hold a value of type complex"),
+        (("x", complex), "M.x: JSON cannot hold a value of type complex"),
     ],
 )
 def test_a_field_that_cannot_be_stored_is_named(member, error):
@@ -146,3 +148,26 @@ def test_functions_of_the_same_code_have_their_own_types():
 def test_the_command_prints_a_schema(capsys):
     models.app.main(["schema", "bill"])
     assert capsys.readouterr().out == models.app.schemas()["bill"]
+
+
+@pytest.mark.parametrize("base", [pydantic.BaseModel, object])
+def test_a_sender_must_give_a_generated_field(base):
+    member = field if base is object else pydantic.Field
+
+    class Order(base):
+        id: uuid.UUID = member(default_factory=uuid.uuid4)
+        tags: list[str] = member(default_factory=list)
+
+    kind = dataclass(Order) if base is object else Order
+
+    async def order(flow, input: kind): ...
+
+    (app := isx.App()).workflow(signals={"amend": kind})(order)
+    workflow = tomllib.loads(app.schemas()["order"])["workflow"]
+    for declared in workflow["input"], workflow["signals"]["amend"]:
+        assert [name for name, table in declared["fields"].items() if table.get("required")] == ["id"]
+
+
+def test_a_type_that_expires_is_refused():
+    with pytest.raises(TypeError, match=r"Offer.until: a FutureDatetime cannot be read again"):
+        isx.App().entity(pydantic.create_model("Offer", until=pydantic.FutureDatetime))

@@ -115,6 +115,11 @@ def test_untouched_numbers_keep_their_value():
     assert outcome == {"commit": {"patch": {"a": [Decimal(number), 1]}}}
 
 
+def test_the_next_message_of_a_batch_sees_the_defaults():
+    outcomes = outcomes_of(lambda entity, _: entity.state.pop("n"), {}, {}, state='{"n": 5}, "defaults": {"n": 1}')
+    assert [outcome["reply"] for outcome in outcomes] == [5, 1]
+
+
 def test_a_batch_ends_when_the_entity_is_created_or_deleted():
     assert outcomes_of(lambda entity, _: entity.delete(), {}, {}) == [{"commit": {"delete": True}}]
     outcomes = outcomes_of(lambda entity, message: entity.state.update(message.data), {}, {"a": 1}, {}, state="null")
@@ -242,11 +247,11 @@ def test_a_signal_lets_the_running_message_commit_and_returns_the_other_tasks(nu
 
 def test_a_call_is_retried_under_one_key():
     node = Node(FAULTS["reset"], reply(REPLIED))
-    assert isx.Client(node.url).service("s").call(isx.Handler("s", "h")("a/b", {"x": 1})).reply == {"n": 1}
+    assert isx.Client(node.url).service("s").invoke(isx.Handler("s", "h")("a/b", {"x": 1})) == {"n": 1}
     [(path, _, wait, body)] = {
         (r.path, r.headers["idempotency-key"], r.headers["prefer"], r.body) for r in node.requests
     }
-    assert (path, wait, body, len(node.requests)) == ("/v1/s/a%2Fb/call/h", "wait=20", '{"x":1}', 2)
+    assert (path, wait, body, len(node.requests)) == ("/v1/s/a%2Fb/call/h", "wait=1", '{"x":1}', 2)
 
 
 def test_a_reply_or_a_refusal_is_fetched_later():
@@ -254,12 +259,13 @@ def test_a_reply_or_a_refusal_is_fetched_later():
     queued = reply({"request": "r-1", "state": "queued"}, 202)
     node = Node(queued, reply(REPLIED), refusal(404, 1203), FAULTS["reset"], refused)
     service = isx.Client(node.url).service("s")
-    assert service.call("k", "h", wait=0) == isx.CallResult("r-1", "queued")
+    assert service.submit("k", "h").request == "r-1"
     assert node.requests[0].headers["prefer"] == "wait=0"
-    assert service.call_result("k", "r-1", wait=5).version == 2
-    assert service.call_result("k", "r-2") is None
+    assert service.call_handle("k", "r-1").result(wait=5) == {"n": 1}
+    with pytest.raises(isx.UnknownOutcome):
+        service.call_handle("k", "r-2").result()
     with pytest.raises(isx.Refused) as caught:
-        service.call("k", "h")
+        service.invoke("k", "h")
     assert caught.value.reason == "why"
 
 

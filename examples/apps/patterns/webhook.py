@@ -21,7 +21,7 @@ def request_payment(payment: str, amount: int) -> None:
     outside.post(f"collect {amount} for {payment}", isx.current_step().key)
 
 
-@app.workflow(signals=["webhook"])
+@app.workflow(signals={"webhook": Event}, early_signals=True)
 async def payment(flow: isx.Flow, amount: int) -> bool:
     await flow.step(request_payment, flow.key, amount)
     event = await flow.signal("webhook", Event, timeout=timedelta(days=3))

@@ -4,6 +4,7 @@ from . import testing
 from ._app import App, SchemaRefused
 from ._async import AsyncClient, AsyncService
 from ._calls import AsyncCallHandle, CallHandle, CallPending
+from ._codec import InvalidValue
 from ._commit import Call, Commit, Condition, Handler, HandlerCall, Message
 from ._entities import EntityType, TypedHandler
 from ._errors import (
@@ -23,13 +24,12 @@ from ._errors import (
     UnknownOutcome,
 )
 from ._fake import FakeEntity
-from ._flow import Flow, Map, Operation, Workflow
+from ._flow import Flow, Map, Operation
 from ._handling import HandlerEntity, HandlerMessage, Refuse, TimerTick
 from ._history import Excerpt, FieldChange, SentMessage, TimelineEntry, TimelinePage, TimerChange
 from ._jobs import Job, JobAction, SkippedEntity
 from ._json import Number, Object, dumps
 from ._options import (
-    CallOptions,
     ClientOptions,
     JobOptions,
     PutOptions,
@@ -44,7 +44,6 @@ from ._options import (
 )
 from ._outcomes import CallFailed, Cancelled, Retry, StepContext, StepFailed, TimedOut, current_step
 from ._results import (
-    CallResult,
     Change,
     Child,
     Delivery,
@@ -63,6 +62,7 @@ from ._runs import AsyncRun, Run, RunCancelled, RunError, RunFailed, RunPending,
 from ._sync import Client, Service, VersionWatch, Watch
 from ._watch import AsyncVersionWatch, AsyncWatch
 from ._worker import Worker
+from ._workflow import Workflow
 
 __all__ = [
     "AccessDenied",
@@ -76,9 +76,7 @@ __all__ = [
     "Call",
     "CallFailed",
     "CallHandle",
-    "CallOptions",
     "CallPending",
-    "CallResult",
     "Cancelled",
     "CertificateError",
     "Change",
@@ -104,6 +102,7 @@ __all__ = [
     "HandlerMessage",
     "InvalidDocument",
     "InvalidRequest",
+    "InvalidValue",
     "IsxError",
     "Job",
     "JobAction",

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from datetime import datetime, timedelta
 from typing import Any, Generic, Self, TypeVar, Unpack, cast, overload
 
-from msgspec import convert, structs
+from msgspec import convert
 
 from . import _jobs
 from ._bulk import Batch, get_many
@@ -20,7 +20,6 @@ from ._commit import Commit, HandlerCall
 from ._entities import EntityType
 from ._errors import (
     NO_ENTITY,
-    NO_SERVICE,
     AccessDenied,
     Conflict,
     IsxError,
@@ -30,14 +29,11 @@ from ._errors import (
     UnknownOutcome,
     unknown_outcome,
 )
-from ._flow import Workflow
 from ._history import TimelineEntry, TimelinePage, decode_timeline, time_text, version_text
 from ._http import Answer
 from ._jobs import Job, JobAction, SkippedEntity
 from ._json import Object
-from ._models import from_json
 from ._options import (
-    CallOptions,
     ClientOptions,
     JobOptions,
     PutOptions,
@@ -60,16 +56,16 @@ from ._requests import (
     decode_written,
     path_of,
     query_parameters,
-    reply_wait,
     with_query,
     write_request,
 )
-from ._results import CallResult, Child, D, Details, Entity, LedgerItem, Page, R, Reservations, Timer, Written
-from ._runs import AsyncRun, RunState, RunStatus, status_of
+from ._results import CallState, Child, D, Details, Entity, LedgerItem, Page, R, Reservations, Timer, Written
+from ._runs import AsyncRun, RunState, RunStatus, Where, status_of
 from ._settings import Settings
 from ._transport import Request, Transport, settles_all_attempts
 from ._update import Update
 from ._watch import AsyncVersionWatch, AsyncWatch
+from ._workflow import Workflow
 
 T = TypeVar("T")
 Input = TypeVar("Input")
@@ -105,7 +101,7 @@ class AsyncClient:
         return await Batch(self._transport, commits, options).run()
 
     async def read(self, entity: EntityType[D], key: str) -> D | None:
-        found = await self.service(entity.name).get(key)
+        found = await self.service(entity.name)._get(key, is_exact=True)
         return None if found is None else entity.parse(found.document)
 
     async def invoke(self, call: HandlerCall[R], *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R:
@@ -133,9 +129,12 @@ class AsyncClient:
     def run(self, workflow: Workflow[Any, R] | str, key: str) -> AsyncRun[R]:
         return AsyncRun(self._transport, workflow, key)
 
-    async def runs(self, workflow: Workflow[Any, Any] | str, state: RunState | None = None) -> AsyncIterator[RunStatus]:
+    async def runs(
+        self, workflow: Workflow[Any, Any] | str, state: RunState | None = None, *, where: Where = ()
+    ) -> AsyncIterator[RunStatus]:
         service = self.service(workflow if isinstance(workflow, str) else workflow.name)
-        async for entity in service.list(where={"state": state} if state else {}):
+        conditions = [(name, "=", value) for name, value in where.items()] if isinstance(where, Mapping) else where
+        async for entity in service.list(where=cast(Any, [*conditions, *([("state", "=", state)] if state else [])])):
             yield status_of(entity.key, entity.document)
 
     async def job(self, job: str) -> Job:
@@ -178,9 +177,7 @@ class AsyncService(Generic[D, Input, Patch]):
         self._transport, self.name = client._transport, name
 
     async def get(self, key: str, *, fields: Sequence[str] | None = None) -> Entity[D] | None:
-        return await _or_none(
-            self._read([key], lambda answer: decode_entity(answer, key), {"fields": comma_list(fields)})
-        )
+        return await self._get(key, fields)
 
     async def get_many(
         self, keys: Iterable[str], *, fields: Sequence[str] | None = None
@@ -233,32 +230,6 @@ class AsyncService(Generic[D, Input, Patch]):
         return await self._write("POST", [key, "commit"], commit.body, options)
 
     @overload
-    async def call(self, key: HandlerCall[R], /, **options: Unpack[CallOptions]) -> CallResult[R]: ...
-    @overload
-    async def call(
-        self, key: str, handler: str, data: Mapping[str, object] | None = None, **options: Unpack[CallOptions]
-    ) -> CallResult[Any]: ...
-    async def call(
-        self, key: Any, handler: str = "", data: Any = None, **options: Unpack[CallOptions]
-    ) -> CallResult[Any]:
-        check_names(options, CallOptions)
-        kind, (key, handler, data) = getattr(key, "reply_type", Any), self._call_parts(key, handler, data)
-        wait, parameters = (
-            reply_wait(options.get("wait", 20)),
-            {"deadlineSeconds": deadline_seconds(options.get("deadline"))},
-        )
-        path = with_query(path_of(self.name, key, "call", handler), parameters)
-        request = write_request("POST", path, {} if data is None else data, {**options, "wait": wait}, decode_call)
-        request.headers["prefer"] = f"wait={wait}"
-        try:
-            known = await self._call([key], request)
-        except UnknownOutcome as unknown:
-            # `resolve` returns the result of a write. The caller repeats a call with its idempotency key instead.
-            unknown._retry = None
-            raise
-        return structs.replace(known, reply=from_json(known.reply, kind)) if known.state == "replied" else known
-
-    @overload
     async def invoke(self, key: HandlerCall[R], /, *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R: ...
     @overload
     async def invoke(
@@ -270,7 +241,7 @@ class AsyncService(Generic[D, Input, Patch]):
         check_names(options, SubmitOptions)
         kind = getattr(key, "reply_type", Any)
         deadline, (key, handler, data) = time.monotonic() + check_wait(wait), self._call_parts(key, handler, data)
-        known = await self.call(key, handler, data, wait=math.ceil(min(wait, POLL_SECONDS)), **options)
+        known = await self._queue((key, handler, data), math.ceil(min(wait, POLL_SECONDS)), options, kind is not Any)
         return await with_reply_type(self.call_handle(key, known.request), kind)._finish(known, deadline)
 
     @overload
@@ -284,20 +255,11 @@ class AsyncService(Generic[D, Input, Patch]):
     ) -> AsyncCallHandle[Any]:
         check_names(options, SubmitOptions)
         kind, (key, handler, data) = getattr(key, "reply_type", Any), self._call_parts(key, handler, data)
-        queued = await self.call(key, handler, data, wait=0, **options)
+        queued = await self._queue((key, handler, data), 0, options, False)
         return with_reply_type(self.call_handle(key, queued.request), kind)
 
     def call_handle(self, key: str, request: str) -> AsyncCallHandle[Any]:
         return AsyncCallHandle(self, key, request)
-
-    async def call_result(self, key: str, request: str, *, wait: int = 0) -> CallResult[Any] | None:
-        read = Request("GET", path_of(self.name, key, "calls", request), decode_call, wait=reply_wait(wait))
-        try:
-            return await self._call([key], read)
-        except NotFound as error:
-            if error.code == NO_SERVICE:
-                raise
-            return None
 
     async def timers(self, key: str) -> builtins.list[Timer]:
         return await self._read([key, "timers"], lambda answer: convert(answer.body["timers"], builtins.list[Timer]))
@@ -315,7 +277,7 @@ class AsyncService(Generic[D, Input, Patch]):
     ) -> Written[D]:
         update = Update(f"{self.name}/{key}", initial, self._transport.settings.timeout)
         while True:
-            entity = await self.get(key)
+            entity = await self._get(key, is_exact=True)
             result = change(document := update.document(entity))
             changed = await result if inspect.isawaitable(result) else result
             try:
@@ -397,6 +359,23 @@ class AsyncService(Generic[D, Input, Patch]):
             # `resolve` returns the result of a write. The caller erases again instead.
             unknown._retry = None
             raise
+
+    async def _queue(self, parts: tuple[str, str, Any], wait: int, options: SubmitOptions, is_exact: bool) -> CallState:
+        (key, handler, data), parameters = parts, {"deadlineSeconds": deadline_seconds(options.get("deadline"))}
+        path = with_query(path_of(self.name, key, "call", handler), parameters)
+        request = write_request("POST", path, {} if data is None else data, {**options, "wait": wait}, decode_call)
+        request.headers["prefer"], request.is_exact = f"wait={wait}", is_exact
+        try:
+            return await self._call([key], request)
+        except UnknownOutcome as unknown:
+            # `resolve` returns the result of a write. The caller repeats a call with its idempotency key instead.
+            unknown._retry = None
+            raise
+
+    async def _get(self, key: str, fields: Sequence[str] | None = None, *, is_exact: bool = False) -> Entity[D] | None:
+        path = with_query(path_of(self.name, key), {"fields": comma_list(fields)})
+        request = Request("GET", path, lambda answer: decode_entity(answer, key), is_exact=is_exact)
+        return await _or_none(self._call([key], request))
 
     def _call_parts(self, key: HandlerCall[Any] | str, handler: str, data: Any) -> tuple[str, str, Any]:
         if not isinstance(key, HandlerCall):

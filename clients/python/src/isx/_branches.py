@@ -6,19 +6,53 @@ ids do not depend on the order in which branches proceed.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import decimal
 import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, TypeAlias, TypeVar
+from contextvars import Context, copy_context
+from dataclasses import dataclass, field
+from typing import Any, NoReturn, TypeAlias, TypeVar, cast
 
 from ._handling import Refuse
-from ._outcomes import Cancelled
+from ._outcomes import Bug, Cancelled, CancelledRefusal, TimedOut
 
 T = TypeVar("T")
 Waiting: TypeAlias = Generator[object, Any, T]
 
 _SUSPEND = object()
+_FOREIGN = (
+    "a workflow can await only the operations of its flow: put I/O into flow.step, "
+    "and use flow.sleep, flow.gather, flow.race and timeout= in place of asyncio's"
+)
+
+
+class _NoLoop:
+    """Stands for the event loop while the function runs, so that asyncio cannot reach the worker's own tasks."""
+
+    def __getattr__(self, _: str) -> NoReturn:
+        raise Bug(_FOREIGN)
+
+
+def own_context(parent: Context | None = None) -> Context:
+    """A copy of the context variables. It also copies the context of `decimal`, which is changed in place."""
+    context = copy_context() if parent is None else parent.copy()
+    context.run(lambda: decimal.setcontext(decimal.getcontext().copy()))
+    return context
+
+
+@dataclass
+class Deeds:
+    """What one branch of a race has done, with its descendants."""
+
+    has_acted: bool = False
+    """It has begun an operation other than a wait."""
+    has_effect: bool = False
+    """A call, a child or a reservation has succeeded."""
+    put_back: list[Callable[[], None]] = field(default_factory=list)
+    """Returns the signals that it has taken."""
 
 
 class Restart(BaseException):
@@ -26,8 +60,13 @@ class Restart(BaseException):
 
 
 class Branch:
-    def __init__(self, scheduler: Scheduler, path: str, awaitable: Awaitable[Any], parent: Branch | None) -> None:
+    def __init__(
+        self, scheduler: Scheduler, path: str, awaitable: Awaitable[Any], parent: Branch | None, context: Context
+    ) -> None:
         self.scheduler, self.path, self.parent, self.awaitable = scheduler, path, parent, awaitable
+        self.context = context
+        self.races: tuple[Deeds, ...] = parent.races if parent else ()
+        """One item for each race around it. The innermost is last."""
         self.coroutine = self._run()
         self.children: dict[Branch, None] = {}
         self.operations = 0
@@ -41,6 +80,9 @@ class Branch:
         self.was_cancelled = False
         self.interrupt: Callable[[], None] | None = None
         """Hurries what it waits for."""
+        self.withdraw: Callable[[], None] | None = None
+        """Takes back the call that it waits for."""
+        self.has_seen_cancellation = False
         self.on_end: Callable[[], None] = lambda: None
         self.has_returned = False
         self.value: Any = None
@@ -57,8 +99,15 @@ class Branch:
 
     def raise_if_cancelled(self) -> None:
         if (reason := self.cancellation) is not None:
-            self.cancellation = None
-            raise Cancelled(reason)
+            self.cancellation, self.has_seen_cancellation = None, True
+            raise (Cancelled if self.scheduler.has_current_rules() else CancelledRefusal)(reason)
+
+    def withdraw_calls(self) -> None:
+        if self.withdraw:
+            self.withdraw()
+        for child in self.children:
+            if not child.is_shielded:
+                child.withdraw_calls()
 
     def is_shielded_from_cancellation(self) -> bool:
         """Whether a shield around this branch holds back a cancellation."""
@@ -87,15 +136,15 @@ class Branch:
         yield _SUSPEND
 
     def resume(self) -> None:
-        self.interrupt = None
+        self.interrupt = self.withdraw = None
         self.scheduler.ready.append(self)
 
     def close(self) -> None:
         for child in self.children:
             child.close()
         # The function's own `finally` blocks run now, and may raise anything.
-        with contextlib.suppress(Exception, Restart):
-            self.coroutine.close()
+        with contextlib.suppress(Exception, Restart, Cancelled, Bug):
+            self.context.run(self.coroutine.close)
             discard(self.awaitable)
 
     def _run(self) -> Waiting[Any]:
@@ -137,12 +186,13 @@ def discard(awaitable: object) -> None:
 
 
 class Scheduler:
-    def __init__(self) -> None:
+    def __init__(self, has_current_rules: Callable[[], bool]) -> None:
+        self.has_current_rules = has_current_rules
         self.ready: deque[Branch] = deque()
         self.current: Branch | None = None
 
-    def spawn(self, path: str, awaitable: Awaitable[Any], parent: Branch | None) -> Branch:
-        branch = Branch(self, path, awaitable, parent)
+    def spawn(self, path: str, awaitable: Awaitable[Any], parent: Branch | None, context: Context | None) -> Branch:
+        branch = Branch(self, path, awaitable, parent, own_context() if context is None else context)
         if parent:
             parent.children[branch] = None
         self.ready.append(branch)
@@ -150,18 +200,23 @@ class Scheduler:
 
     def run(self) -> None:
         """Runs all branches until they wait. An exception other than `Refuse` is a bug, and stops them all."""
+        loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(cast(Any, _NoLoop()))
+        try:
+            self._run()
+        finally:
+            asyncio._set_running_loop(loop)
+
+    def _run(self) -> None:
         while self.ready:
             branch = self.current = self.ready.popleft()
             try:
-                if branch.coroutine.send(None) is _SUSPEND:
+                if branch.context.run(branch.coroutine.send, None) is _SUSPEND:
                     continue
-                raise TypeError(
-                    "a workflow can await only the operations of its flow: put I/O into flow.step, "
-                    "and use flow.sleep and flow.gather in place of asyncio's"
-                )
+                raise Bug(_FOREIGN)
             except StopIteration as stop:
                 branch.value = stop.value
-            except (Refuse, Restart) as error:
+            except (Refuse, Cancelled, Restart) as error:
                 branch.error = error
             finally:
                 self.current = None
@@ -180,9 +235,13 @@ class Group:
         self.error: BaseException | None = None
         self.is_decided = False
         self._is_awaited = False
+        self._idle_winner: Deeds | None = None
+        """Those of the winner of a race, if it has only waited."""
 
-    def spawn(self, index: int, awaitable: Awaitable[Any]) -> Branch:
-        branch = self.parent.scheduler.spawn(f"{self._id}.{index}.", awaitable, self.parent)
+    def spawn(self, index: int, awaitable: Awaitable[Any], context: Context | None = None) -> Branch:
+        branch = self.parent.scheduler.spawn(f"{self._id}.{index}.", awaitable, self.parent, context)
+        if self._is_race:
+            branch.races += (Deeds(),)
         branch.on_end = lambda: self._ended(index, branch)
         self.running[branch] = None
         return branch
@@ -197,7 +256,7 @@ class Group:
             yield from self.wait()
         if self.error is not None:
             if isinstance(self.error, Cancelled):
-                self.parent.cancellation = None
+                self.parent.cancellation, self.parent.has_seen_cancellation = None, True
             raise self.error
 
     def _ended(self, index: int, branch: Branch) -> None:
@@ -207,9 +266,25 @@ class Group:
             if branch.error is None:
                 self.results[index] = branch.value
             if branch.error is not None or self._is_race:
-                self.error, self.is_decided = branch.error, True
-                for other in list(self.running):
-                    other.cancel("another branch has ended first", branch)
+                self._decide(branch)
+        elif self._idle_winner and self._has_taken_effect(branch):
+            for put_back in reversed(self._idle_winner.put_back):
+                put_back()
+            self.results, self.error, self._idle_winner = {index: branch.value}, None, None
         if self._is_awaited:
             self._is_awaited = False
             self.parent.resume()
+
+    def _decide(self, first: Branch) -> None:
+        self.error, self.is_decided = first.error, True
+        if self._is_race and not first.races[-1].has_acted and isinstance(first.error, TimedOut | Cancelled | None):
+            self._idle_winner = first.races[-1]
+        for other in list(self.running):
+            if self._is_race and not (other.was_cancelled and first.was_cancelled):
+                other.withdraw_calls()
+            other.cancel("another branch has ended first", first)
+
+    def _has_taken_effect(self, loser: Branch) -> bool:
+        """Whether its cancellation came too late. The race must then not report that it has only waited."""
+        is_complete = loser.error is None and not loser.has_seen_cancellation
+        return is_complete and loser.races[-1].has_effect and loser.scheduler.has_current_rules()

@@ -9,10 +9,10 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from ._errors import IsxError, Refused, Unavailable, unknown_outcome
-from ._models import from_json
-from ._requests import path_of
-from ._results import CallResult, R
+from ._codec import typed
+from ._errors import NO_SERVICE, IsxError, NotFound, Refused, Unavailable, unknown_outcome
+from ._requests import decode_call, path_of
+from ._results import CallState, R
 from ._transport import Request
 
 if TYPE_CHECKING:
@@ -67,23 +67,34 @@ class AsyncCallHandle(Generic[R]):
         except Refused:
             return False
 
-    async def _finish(self, known: CallResult[Any] | None, deadline: float) -> R:
+    async def _finish(self, known: CallState | None, deadline: float) -> R:
         while known is None or (known.state == "queued" and not known.parked and time.monotonic() < deadline):
             wait = math.ceil(min(POLL_SECONDS, max(0, deadline - time.monotonic())))
             try:
-                known = await self._service.call_result(self.key, self.request, wait=wait)
+                known = await self._read(wait)
             except Unavailable as error:
                 # This error would claim that the call has changed nothing.
-                known = CallResult(self.request, "queued", cause=f"its outcome cannot be read: {error}")
+                known = CallState(self.request, "queued", cause=f"its outcome cannot be read: {error}")
                 await asyncio.sleep(0.05)
-            if known is None:
-                raise unknown_outcome(IsxError(f"{self._name()} is unknown, or its reply has expired"), None, None)
         if known.state == "replied":
-            return cast(R, from_json(known.reply, self._reply_type))
+            return cast(
+                R, typed(known.reply, self._reply_type, "the reply", self._service._transport.settings.decimals)
+            )
         pending = CallPending(f"{self._name()} has no reply yet" + (f": {known.cause}" if known.cause else ""))
         pending.handle, pending.key, pending.request = self, self.key, self.request
         pending.cause, pending.parked = known.cause, known.parked
         raise pending
+
+    async def _read(self, wait: int) -> CallState:
+        path, is_typed = path_of(self._service.name, self.key, "calls", self.request), self._reply_type is not Any
+        try:
+            return await self._service._call(
+                [self.key], Request("GET", path, decode_call, wait=wait, is_exact=is_typed)
+            )
+        except NotFound as error:
+            if error.code == NO_SERVICE:
+                raise
+        raise unknown_outcome(IsxError(f"{self._name()} is unknown, or its reply has expired"), None, None)
 
     def _name(self) -> str:
         return f"call {self.request} of {self._service.name}/{self.key}"

@@ -8,21 +8,26 @@ from __future__ import annotations
 import heapq
 import itertools
 import logging
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Any
 
 from ._branches import Branch, Restart, Scheduler
-from ._json import Object, dumps, loads
-from ._models import from_json, to_json, typed
-from ._outcomes import Cancelled, Retry
+from ._codec import InvalidValue, encode
+from ._json import Object, exact_dumps, loads
+from ._outcomes import Bug, Cancelled
+from ._pending import Pending, Step
+from ._signal_queue import SignalQueue
 
 EVENTS = frozenset({"start", "signal", "cancel", "reply", "reservation"})
 VALUE_BYTES_MAX = 256 << 10
 # The cluster takes 64 levels, which include the objects that it puts around a value.
 VALUE_DEPTH_MAX = 60
+# A signal that is this late is still in time, unless the timeout is recorded. The cluster has the same bound. Unit: ms.
+_GRACE = 1000
+# The patch from which on a journal follows the rules of this release, where those of 0.3.0 differ.
+_RULES = "isx.0.4"
 
 log = logging.getLogger("isx.worker")
 
@@ -31,43 +36,27 @@ class Mismatch(Exception):
     """The function does not do what its journal has recorded."""
 
 
-@dataclass(eq=False)
-class Pending:
-    """An operation that its branch waits for."""
+@dataclass
+class Attempted:
+    """How an attempt of a step has ended."""
 
-    id: str
-    kind: str
-    name: str
-    branch: Branch
-    to: str | None = None
-    until: int | None = None
-    outcome: Object = field(default_factory=dict)
-    """The entry that has ended it. It is empty after a timeout or a cancellation."""
-    refunded_before: int = 0
-    result_type: Any = Any
-    misfit: str = ""
-    """Why it has ignored a signal."""
-
-    def __str__(self) -> str:
-        return " ".join(filter(None, ["signal" if self.kind == "wait" else self.kind, self.to, self.name]))
-
-
-@dataclass(eq=False, kw_only=True)
-class Step(Pending):
-    key: str
-    function: Callable[..., Any]
-    arguments: tuple[Any, ...]
-    retry: Retry
-    failures: int = 0
-    error: str = ""
-    is_cancelled: bool = False
+    value: object = None
+    error: str | None = None
+    causes: list[Object] = field(default_factory=list)
+    is_final: bool = False
+    """No further attempt can help."""
 
 
 class Execution:
     def __init__(self, main: Callable[[Execution, Any], Awaitable[Object]], entity: str, decimals: bool) -> None:
         """`main` takes the input, and returns the members of the last turn."""
-        self._main, self._entity, self._decimals = main, entity, decimals
-        self.scheduler = Scheduler()
+        self._main, self._entity, self.decimals = main, entity, decimals
+        self.scheduler = Scheduler(self._has_current_rules)
+        self.now: Callable[[], int] = lambda: 0
+        """The cluster's time."""
+        self.postponed = 0
+        """The sum of the outages that restores have bridged for this run. Unit: ms."""
+        self.can_withdraw = False
         self.root: Branch | None = None
         self.run = ""
         self.clock = 0
@@ -75,8 +64,8 @@ class Execution:
         self.pending: dict[str, Pending] = {}
         self.runnable: dict[str, Step] = {}
         """The steps that have an attempt to make."""
-        self.signals: dict[str, deque[Any]] = {}
-        self.listeners: dict[str, dict[Pending, None]] = {}
+        self.signals = SignalQueue(decimals)
+        self.published: Object = {}
         self.held: dict[int, str] = {}
         """Reservations that are granted and not confirmed, with their holders."""
         self.output: list[bytes] = []
@@ -85,16 +74,21 @@ class Execution:
         self.cancellation: str | None = None
         """The reason of a cancellation since the last `continue_as_new`."""
         self.is_closed = False
-        self._is_live = False
+        self.is_live = False
+        self._applied_postponement = 0
+        self._withdrawals: dict[str, Pending] = {}
+        """The calls whose withdrawal the journal lacks."""
         self._events: deque[Object] = deque()
         self._seen = 0
-        self._unmatched: deque[tuple[Pending, Object]] = deque()
+        self._unmatched: deque[Pending] = deque()
         """What the function has begun in a replay, and the journal has yet to confirm."""
         self._deadlines: list[tuple[int, int, Pending]] = []
         self._order = itertools.count()
         self._settling: dict[int, dict[Pending, None]] = {}
         self._patches: dict[str, bool] = {}
         """The journal's markers, and whether the function has asked for each."""
+        self._declined: set[str] = set()
+        """The patches that were false."""
         self._marker: tuple[int, int, int] = (0, 0, 0)
         """The index in `output`, the clock and the number of events before the current delivery."""
         self._kept = 0
@@ -113,6 +107,12 @@ class Execution:
     def has_events(self) -> bool:
         return bool(self._events)
 
+    @property
+    def untaken(self) -> dict[str, int]:
+        """How many signals of each name the function has not taken."""
+        waiting = [event["name"] for event in self._events if event["kind"] == "signal"]
+        return self.signals.untaken + Counter(waiting)
+
     def add_events(self, events: list[Object]) -> None:
         self._events += events
 
@@ -120,73 +120,91 @@ class Execution:
         """Takes the journal's next entry."""
         if entry["kind"] in EVENTS:
             return self._events.append(entry)
-        self._is_live = False
+        self.is_live = False
         while self._seen < entry["seen"] and self._events:
             self._deliver_event()
         if self._seen != entry["seen"]:
             raise Mismatch(f"{_label(entry)} follows {entry['seen']} events, and the run has had {self._seen}")
         if entry["kind"] == "patch":
-            self._patches[entry["name"]] = False
+            self._patches[entry["name"]] = entry["name"] == _RULES
+        elif entry["kind"] == "withdraw":
+            self._withdrawals.pop(entry["id"], None)
         elif entry["kind"] not in ("time", "step", "retry"):
             self._match(entry)
-        elif self._unmatched:
-            raise self._mismatch(entry, self._unmatched[0][0])
+        # The entries of a failure that was retried precede what the function has begun in its place.
+        elif self._unmatched and not entry.get("retried"):
+            raise self._mismatch(entry, self._unmatched[0])
         else:
             self._deliver(entry)
 
     def proceed(self, now: int) -> None:
         """Goes beyond the journal's end: delivers the new events, and ends the waits that are over."""
-        self._is_live = True
+        self.is_live = True
         while self._unmatched:
-            self.record(*self._unmatched.popleft())
+            self.record(self._unmatched.popleft())
+        self._mark()
+        self._write_withdrawals()
         while self._events:
             self._mark()
             self._deliver_event()
-        if (deadline := self.deadline) is not None and deadline <= now:
-            self._write_and_deliver({"kind": "time"}, now)
+        if self._applied_postponement < self.postponed:
+            self._write_and_deliver({"kind": "time", "postponed": self.postponed}, now)
+        elif (deadline := self.deadline) is not None and deadline <= now:
+            # With these members, the cluster takes the turn only if no such signal has arrived in time.
+            can_yield = self.signals.listeners and not self.output and not self.runnable
+            guard = {"until": deadline, "signals": list(self.signals.listeners)} if can_yield else {}
+            self._write_and_deliver({"kind": "time", **guard}, now)
 
-    def finish(self, step: Step, now: int, value: object, error: str | None, is_final: bool) -> str | None:
+    def finish(self, step: Step, now: int, attempted: Attempted) -> str | None:
         """Records an attempt. Returns why the run must be parked, if it must."""
         self.proceed(now)
         entry: Object = {"kind": "step", "id": step.id, "name": step.name}
-        if error is None:
+        if attempted.error is None:
             try:
-                entry["value"] = self.round_trip(value, "its result", step.result_type)
-            except ValueError as cause:
-                return f"{step}: {cause}"
+                entry["value"] = self.recordable(attempted.value, step.result_type, "its result", keeps_none=True)
+            except Bug as bug:
+                return f"{step}: {bug}"
         elif step.is_cancelled:
             entry["cancelled"] = True
         else:
-            failures = step.failures % step.retry.attempts + 1
-            is_last = is_final or failures == step.retry.attempts
-            entry["error"] = error
-            if not is_last or step.retry.park or step.branch.is_compensation:
-                entry |= {"kind": "retry", "until": now + (0 if is_last else step.retry._wait_after(failures))}
+            retry, entry["error"] = step.retry, attempted.error
+            failures = step.failures % retry._limit + 1
+            is_last = attempted.is_final or failures == retry._limit
+            may_fail = (attempted.is_final or retry.attempts) and not retry.park and not step.branch.is_compensation
+            if not (is_last and may_fail):
+                entry |= {"kind": "retry", "until": now + (0 if is_last else retry._wait_after(failures))}
                 self._write_and_deliver(entry, now)
-                return f"{step} failed: {error}" if is_last else None
+                return f"{step} failed: {attempted.error}" if is_last else None
+            entry["causes"] = attempted.causes
         self._write_and_deliver(entry, now)
         return None
 
-    def round_trip(self, value: object, what: str, kind: Any = Any) -> Any:
-        """The value as a replay will see it. Raises `ValueError` if it cannot be recorded, or does not fit the type."""
+    def recordable(self, value: object, kind: Any, what: str, *, keeps_none: bool = False) -> Any:
+        """The value's JSON as a replay will see it. Raises `Bug` if it would not come back, or exceeds a limit."""
         try:
-            if len(text := to_json(value).encode()) > VALUE_BYTES_MAX:
-                raise ValueError(f"it has {len(text)} bytes; the limit is {VALUE_BYTES_MAX}")
-            check_depth(copy := loads(text, self._decimals))
-        except (TypeError, ValueError, RecursionError) as error:
-            raise ValueError(f"{what} cannot be recorded: {error}") from None
-        typed(copy, kind, what)
-        return copy
+            tree = encode(value, kind, what, keeps_none=keeps_none)
+        except InvalidValue as error:
+            raise Bug(str(error)) from None
+        if len(text := exact_dumps(tree).encode()) > VALUE_BYTES_MAX:
+            raise Bug(f"{what} has {len(text)} bytes; the limit is {VALUE_BYTES_MAX}")
+        if _is_deeper(tree, VALUE_DEPTH_MAX):
+            raise Bug(f"{what} is nested more than {VALUE_DEPTH_MAX} levels deep")
+        return loads(text, decimals=True) if self.decimals else tree
 
-    def offer(self, pending: Pending, value: object) -> Object | None:
-        """The outcome of a wait that gets this signal. It is None if the value does not fit, and the wait goes on."""
-        try:
-            return {"value": from_json(value, pending.result_type)}
-        except ValueError as error:
-            pending.misfit = " ".join(str(error).split())[:200]
-            if self._is_live:
-                log.warning("%s has ignored a %s that does not fit: %s", self._entity, pending, pending.misfit)
-            return None
+    def receive_signal(self, name: str, value: object, *, is_oldest: bool = False) -> None:
+        skipped = self.signals.skipped[name]
+        if taken := self.signals.receive(name, value, is_oldest=is_oldest):
+            self.resolve(*taken)
+        self.report_skipped(name, skipped)
+
+    def report_skipped(self, name: str, before: int) -> None:
+        if self.is_live and self.signals.skipped[name] > before:
+            log.warning("%s has ignored a signal %s that does not fit its type", self._entity, name)
+
+    def withdraw(self, call: Pending, reason: str) -> None:
+        """Asks the receiver to refuse the call. The call still ends with an answer, which may be its reply."""
+        if call.withdrawal is None:
+            call.withdrawal, self._withdrawals[call.id] = reason, call
 
     @property
     def deadline(self) -> int | None:
@@ -196,49 +214,57 @@ class Execution:
 
     def describe(self) -> str:
         """What the run waits for."""
-        texts = []
-        for pending in itertools.islice(self.pending.values(), 3):
-            text = str(pending)
-            if pending.until is not None:
-                text += f" until {datetime.fromtimestamp(pending.until // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
-            if isinstance(pending, Step) and pending.failures:
-                text += f" (attempt {pending.failures} failed: {pending.error[:200]})"
-            if pending.misfit:
-                text += f" (ignored one that does not fit: {pending.misfit})"
-            texts.append(text)
+        texts = [pending.describe() for pending in itertools.islice(self.pending.values(), 3)]
         return ", ".join(texts) + (f", and {len(self.pending) - 3} more" if len(self.pending) > 3 else "")
 
-    def record(self, pending: Pending, members: Object) -> None:
+    def record(self, pending: Pending) -> None:
         """Journals the beginning of an operation. A replay takes its deadline from the journal."""
-        if not self._is_live:
-            return self._unmatched.append((pending, members))
+        if not self.is_live:
+            return self._unmatched.append(pending)
         names = {"kind": pending.kind, "id": pending.id, "name": pending.name, "to": pending.to}
-        self.output.append(self._encode({name: value for name, value in (names | members).items() if value}))
-        self._arm(pending, members.get("until"))
+        names["args"] = pending.arguments and pending.arguments.fingerprint  # type: ignore[assignment]
+        entry: Object = {name: value for name, value in (names | pending.members).items() if value}
+        if pending.duration is not None:
+            entry |= {"until": max(self.clock, self.now()) + pending.duration, "postponed": self.postponed}
+        self.output.append(self._encode(entry))
+        self._arm(pending, entry)
 
     def resolve(self, pending: Pending, outcome: Object) -> None:
         del self.pending[pending.id]
+        self._withdrawals.pop(pending.id, None)
         if pending.kind == "wait":
-            listeners = self.listeners[pending.name]
-            del listeners[pending]
-            if not listeners:
-                del self.listeners[pending.name]
+            self.signals.stop_listening(pending)
         pending.outcome = outcome
         pending.branch.resume()
 
     def patched(self, name: str) -> bool:
+        """A run that has taken the old path at one place takes it at all places."""
+        if name not in self._patches and (not self.is_live or name in self._declined):
+            self._declined.add(name)
+            return False
+        return self._take_patch(name)
+
+    def _has_current_rules(self) -> bool:
+        return (self.is_live or _RULES in self._patches) and self._take_patch(_RULES)
+
+    def _take_patch(self, name: str) -> bool:
         if name not in self._patches:
-            if not self._is_live:
-                return False
             # The marker precedes the entry that led here, so a replay needs no look-ahead.
             index, at, seen = self._marker
-            self.output.insert(index, dumps({"kind": "patch", "name": name, "at": at, "seen": seen}).encode())
+            self.output.insert(index, exact_dumps({"kind": "patch", "name": name, "at": at, "seen": seen}).encode())
             self._kept += 1
         self._patches[name] = True
         return True
 
+    def _write_withdrawals(self) -> None:
+        if self._withdrawals and self.is_live and self.can_withdraw and self._has_current_rules():
+            for call in self._withdrawals.values():
+                entry = {"kind": "withdraw", "id": call.id, "to": call.to, "reason": call.withdrawal}
+                self.output.append(self._encode(entry))
+            self._withdrawals.clear()
+
     def _encode(self, entry: Object) -> bytes:
-        return dumps({**entry, "at": self.clock, "seen": self._seen}).encode()
+        return exact_dumps({**entry, "at": self.clock, "seen": self._seen}).encode()
 
     def _mark(self) -> None:
         self._marker = (len(self.output), self.clock, self._seen)
@@ -257,38 +283,63 @@ class Execution:
         self._kept = len(self.output)
         try:
             self.clock = max(self.clock, entry["at"])
-            while (deadline := self.deadline) is not None and deadline <= self.clock:
-                self._expire(heapq.heappop(self._deadlines)[2])
-                self.scheduler.run()
+            self._postpone(entry.get("postponed", 0))
+            if not (is_first := self._is_just_in_time(entry)):
+                self._expire(entry)
             self._apply(entry)
             self.scheduler.run()
+            if is_first:
+                self._expire(entry)
+            self._write_withdrawals()
         except BaseException:
             # What the function began before its bug may not be what the mended one begins.
             del self.output[self._kept :]
             raise
 
-    def _expire(self, pending: Pending) -> None:
-        if isinstance(pending, Step):
+    def _is_just_in_time(self, entry: Object) -> bool:
+        if entry["kind"] != "signal" or entry["name"] not in self.signals.listeners or self.deadline is None:
+            return False
+        return 0 <= entry["at"] - self.deadline <= _GRACE and self._has_current_rules()
+
+    def _postpone(self, total: int) -> None:
+        if total > self._applied_postponement:
+            self._applied_postponement = total
+            for pending in self.pending.values():
+                if pending.until is not None and pending.postponed is not None and pending.postponed < total:
+                    self._arm(pending, {"until": pending.until + total - pending.postponed, "postponed": total})
+
+    def _expire(self, cause: Object) -> None:
+        while (deadline := self.deadline) is not None and deadline <= self.clock:
+            pending = heapq.heappop(self._deadlines)[2]
             pending.until = None
-            self.runnable[pending.id] = pending
-        else:
-            self.resolve(pending, {})
+            if isinstance(pending, Step):
+                self.runnable[pending.id] = pending
+            elif pending.kind == "call":
+                self.withdraw(pending, "its deadline has passed")
+            elif pending.kind == "wait" and pending.duration and cause.get("retried"):
+                self.record(pending)
+            else:
+                self.resolve(pending, {})
+            self.scheduler.run()
 
     def _apply(self, entry: Object) -> None:
         match entry["kind"]:
             case "start":
                 self.run = entry["run"]
-                self.root = self.scheduler.spawn("", self._run_main(entry["input"]), None)
-            case "signal" if listeners := self.listeners.get(entry["name"]):
-                if outcome := self.offer(oldest := next(iter(listeners)), entry["value"]):
-                    self.resolve(oldest, outcome)
+                self.root = self.scheduler.spawn("", self._run_main(entry["input"]), None, None)
             case "signal":
-                self.signals.setdefault(entry["name"], deque()).append(entry["value"])
+                self.receive_signal(entry["name"], entry["value"])
             case "cancel" if self.root:
                 self.cancellation = entry["reason"]
                 self.root.cancel(entry["reason"])
             case "reply" if pending := self.pending.get(entry["id"]):
-                self.resolve(pending, entry)
+                is_repeatable = pending.kind in ("call", "child") and pending.branch.cancellation is None
+                if entry.get("retried") and "error" in entry and is_repeatable:
+                    pending.withdrawal = pending.until = None
+                    self._withdrawals.pop(pending.id, None)
+                    self.record(pending)
+                else:
+                    self.resolve(pending, entry)
             case "reservation":
                 self._settle(entry)
             case "step" | "retry":
@@ -301,10 +352,14 @@ class Execution:
         step = self.runnable.pop(entry["id"], None)
         if step is None or step.name != entry["name"]:
             raise self._mismatch(entry, step or self.pending.get(entry["id"]))
-        if entry["kind"] == "step":
+        is_retried = entry.get("retried") and "value" not in entry and not step.is_cancelled
+        if entry["kind"] == "step" and not is_retried:
             return self.resolve(step, entry)
-        step.failures, step.error = step.failures + 1, entry["error"]
-        self._arm(step, entry["until"])
+        if "error" in entry:
+            step.failures, step.error = step.failures + 1, entry["error"]
+        if entry["kind"] == "step":
+            self.runnable[step.id] = step
+        self._arm(step, entry)
 
     def _settle(self, entry: Object) -> None:
         """An event with an id starts an operation's wait for its holder. The first that is not pending ends it."""
@@ -324,26 +379,29 @@ class Execution:
     def _match(self, entry: Object) -> None:
         if not self._unmatched:
             raise self._mismatch(entry, self.pending.get(entry["id"]))
-        pending, members = self._unmatched.popleft()
+        pending = self._unmatched.popleft()
         recorded = (entry["id"], entry["kind"], entry.get("name", ""), entry.get("to"))
-        if recorded != (pending.id, members.get("kind", pending.kind), pending.name, pending.to):
+        if recorded != (pending.id, pending.members.get("kind", pending.kind), pending.name, pending.to):
             raise self._mismatch(entry, pending)
-        self._arm(pending, entry.get("until"))
+        place = pending.arguments.difference(entry.get("args", "")) if pending.arguments else None
+        if place is not None:
+            raise Mismatch(f"the journal has {_label(entry)} with another value of argument {place}".rstrip())
+        self._arm(pending, entry)
 
     def _mismatch(self, entry: Object, found: Pending | None) -> Mismatch:
         found = found or next(iter(self.pending.values()), None)
         instead = "has ended" if found is None else f"has {found} (operation {found.id})"
         return Mismatch(f"the journal has {_label(entry)}, but the code {instead}")
 
-    def _arm(self, pending: Pending, until: int | None) -> None:
-        if until is not None:
-            pending.until = until
+    def _arm(self, pending: Pending, entry: Object) -> None:
+        if (until := entry.get("until")) is not None:
+            pending.until, pending.postponed = until, entry.get("postponed")
             if len(self._deadlines) > 2 * len(self.pending) + 64:
                 self._deadlines = sorted(filter(self._is_armed, self._deadlines))
             heapq.heappush(self._deadlines, (until, next(self._order), pending))
 
     def _is_armed(self, deadline: tuple[int, int, Pending]) -> bool:
-        return self.pending.get(deadline[2].id) is deadline[2]
+        return self.pending.get(deadline[2].id) is deadline[2] and deadline[2].until == deadline[0]
 
 
 def ending_of(error: BaseException) -> Object:
@@ -353,12 +411,19 @@ def ending_of(error: BaseException) -> Object:
     return {"then": "cancelled" if isinstance(error, Cancelled) else "fail", "error": str(error)}
 
 
-def check_depth(value: object, left: int = VALUE_DEPTH_MAX) -> None:
-    if isinstance(value, dict | list):
-        if not left:
-            raise ValueError(f"a value is nested more than {VALUE_DEPTH_MAX} levels deep")
-        for item in value.values() if isinstance(value, dict) else value:
-            check_depth(item, left - 1)
+def reason_of(bug: BaseException) -> str:
+    """Why a run is parked."""
+    if isinstance(bug, Mismatch):
+        return f"the code no longer matches the run: {bug}"
+    return str(bug) if isinstance(bug, Bug) else f"{type(bug).__name__}: {bug}"
+
+
+def _is_deeper(value: object, levels: int) -> bool:
+    if not isinstance(value, dict | list):
+        return False
+    return not levels or any(
+        _is_deeper(item, levels - 1) for item in (value.values() if isinstance(value, dict) else value)
+    )
 
 
 def _label(entry: Object) -> str:

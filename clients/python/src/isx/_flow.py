@@ -6,42 +6,35 @@ import hashlib
 import inspect
 import itertools
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextvars import Context
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Generic, NoReturn, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, Generic, NoReturn, TypeAlias, TypeVar, TypeVarTuple, cast, overload
 
 from msgspec import convert
 
-from ._branches import Branch, Group, Restart, Waiting, discard, passed_to
+from . import _arguments
+from ._branches import Branch, Group, Restart, Waiting, discard, own_context, passed_to
+from ._codec import decode
 from ._commit import HandlerCall, Message
-from ._execution import Execution, Pending, Step, check_depth, ending_of
-from ._handling import Refuse
-from ._json import Object, dumps, loads
-from ._models import from_json, hints_of, refuse_secrets, typed
-from ._outcomes import STEP, CallFailed, Cancelled, Duration, Retry, StepFailed, TimedOut, milliseconds
+from ._execution import Execution
+from ._json import Object
+from ._outcomes import STEP, Bug, CallFailed, Cancelled, Duration, Retry, StepFailed, TimedOut, milliseconds
+from ._pending import Pending, Step
 from ._results import R, Reservation
+from ._types import check_type, hints_of, type_of_value
+from ._workflow import Workflow
 
 T = TypeVar("T")
 Input = TypeVar("Input")
 Arguments = TypeVarTuple("Arguments")
 
+Limit: TypeAlias = Duration | datetime | None
+
 _DEFAULT_RETRY = Retry()
 _BRANCHES_MAX = 1000
 _EPOCH = datetime.fromtimestamp(0, UTC)
-
-
-@dataclass(frozen=True)
-class Workflow(Generic[Input, R]):
-    """A function that `App.workflow` has declared. Pass it to `Client.start` or `Flow.child`."""
-
-    name: str
-    function: Callable[..., Coroutine[Any, Any, R]]
-    input_type: Any = Any
-    result_type: Any = Any
-    takes_input: bool = True
-    signals: tuple[str, ...] | None = None
 
 
 class Operation(Generic[T]):
@@ -112,30 +105,40 @@ class Map(Generic[T]):
             yield from group.join()
             group.parent.raise_if_cancelled()
         for index, item in itertools.islice(self._items, self._limit - used):
-            group.spawn(index, self._function(item))
+            context = own_context()
+            group.spawn(index, context.run(self._function, item), context)
         return bool(group.running)
 
 
 class Flow:
     """The first argument of a workflow. A replay runs the function again, so it must await only these operations."""
 
-    def __init__(self, execution: Execution, key: str, signals: tuple[str, ...] | None) -> None:
-        self._execution, self._signals = execution, signals
+    def __init__(self, execution: Execution, key: str, workflow: Workflow[Any, Any]) -> None:
+        self._execution, self._workflow = execution, workflow
         self.key = key
         self.id = execution.run
         """Tells this run from others of the same key."""
         self._unawaited: dict[object, str] = {}
         """Operations that have not begun, with their labels. The label is empty if the operation need not run."""
-        self._compensations: list[tuple[str, Awaitable[Any]]] = []
+        self._compensations: list[tuple[str, Awaitable[Any], Context]] = []
 
     def now(self) -> datetime:
         """The cluster's time when the last operation ended. A replay gets the same."""
         return _EPOCH + timedelta(milliseconds=self._execution.clock)
 
     def patched(self, name: str) -> bool:
-        """False in a run that passed this place before the code had it, and true from the first new run on."""
+        """False in a run that passed a place with this name before the code had it, and true in all other runs."""
         self._branch()
         return self._execution.patched(_check_name(name, "a patch"))
+
+    def publish(self, **fields: object) -> None:
+        """Set declared fields of the run's document, by which queries find it. None removes a field."""
+        self._branch()
+        for name, value in fields.items():
+            if name not in self._workflow.fields:
+                raise Bug(f"the workflow has no field {name}: it declares fields={list(self._workflow.fields)}")
+            kind = Any if value is None else self._workflow.fields[name]
+            self._execution.published[name] = self._execution.recordable(value, kind, f"the field {name}")
 
     @overload
     def step(
@@ -154,7 +157,10 @@ class Flow:
     def step(  # type: ignore[misc]
         self, function: Any, /, *arguments: Any, retry: Retry = _DEFAULT_RETRY, name: str | None = None
     ) -> Operation[Any]:
-        """Call a function until it succeeds, and record its result. The result has the annotated return type."""
+        """Call a function until it succeeds, and record its result. The result has the annotated return type.
+
+        Each attempt gets a copy of the arguments as they are now.
+        """
         if not callable(function):
             discard(function)
             raise TypeError("flow.step takes a function and its arguments, not the result of a call")
@@ -163,16 +169,19 @@ class Flow:
         label = name or getattr(function, "__name__", "<lambda>")
         if label == "<lambda>":
             raise TypeError("this function has no name: pass name= to flow.step")
+        copied = _arguments.Arguments(arguments, inspect.unwrap(self._workflow.function))
 
         def run(branch: Branch) -> Waiting[Any]:
             branch.raise_if_cancelled()
+            kind = hints_of(function).get("return", Any)
+            if self._execution.is_live:
+                _check_type(kind, f"the result of step {label}")
             count = branch.steps[label] = branch.steps.get(label, 0) + 1
             key = hashlib.sha256(f"{self.id}/{branch.path}/{label}/{count}".encode()).hexdigest()[:32]
-            step = Step(
-                branch.next_id(), "step", label, branch, key=key, function=function, arguments=arguments, retry=retry
-            )
-            step.result_type = hints_of(function).get("return", Any)
-            self._execution.record(step, {"kind": "begin"})
+            parts: Object = {"function": function, "arguments": copied, "context": own_context(), "retry": retry}
+            step = Step(branch.next_id(), "step", label, branch, None, {"kind": "begin"}, key=key, **parts)
+            step.result_type = kind
+            self._record(step)
             self._execution.runnable[step.id] = step
 
             def interrupt() -> None:
@@ -185,8 +194,8 @@ class Flow:
                 branch.raise_if_cancelled()
                 raise Cancelled("the step was cancelled")
             if "error" in outcome:
-                raise StepFailed(label, outcome["error"])
-            return typed(outcome.get("value"), step.result_type, f"the result of step {label}")
+                raise StepFailed(label, outcome["error"], outcome.get("causes", ()))
+            return self._typed(outcome.get("value"), kind, f"the result of step {label}")
 
         return Operation(self, f"step {label}", run)
 
@@ -194,7 +203,7 @@ class Flow:
         """Wait for a duration, or until a time. No worker is needed meanwhile."""
 
         def run(branch: Branch) -> Waiting[None]:
-            pending = self._begin(branch, "sleep", "", {"until": self._deadline(duration)})
+            pending = self._begin(branch, "sleep", "", {}, limit=duration)
             if (yield from self._wait(pending, lambda: self._execution.resolve(pending, {"cancelled": True}))):
                 branch.raise_if_cancelled()
 
@@ -205,45 +214,64 @@ class Flow:
     @overload
     def signal(self, name: str, kind: type[T], *, timeout: Duration | datetime | None = None) -> Operation[T]: ...
     def signal(self, name: str, kind: Any = Any, *, timeout: Duration | datetime | None = None) -> Operation[Any]:
-        """Take the oldest signal of this name, and return its value. One that does not fit the type is dropped."""
+        """Take the oldest signal of this name, and return its value. The default type is the declared one."""
         _check_name(name, "a signal")
-        if self._signals is not None and name not in self._signals:
-            raise ValueError(f"the workflow has no signal {name}: it declares signals={list(self._signals)}")
+        if (declared := self._workflow.signals) is not None and name not in declared:
+            raise Bug(f"the workflow has no signal {name}: it declares signals={list(declared)}")
+        kind = self._workflow.signal_types.get(name, Any) if kind is Any else kind
+        _check_type(kind, f"the signal {name}")
 
         def run(branch: Branch) -> Waiting[Any]:
             execution = self._execution
-            pending = self._begin(branch, "wait", name, {"until": None if timeout is None else self._deadline(timeout)})
+            pending, skipped = self._begin(branch, "wait", name, {}, limit=timeout), execution.signals.skipped[name]
             pending.result_type = kind
-            while queue := execution.signals.get(name):
-                if outcome := execution.offer(pending, queue.popleft()):
-                    return outcome["value"]
-            execution.listeners.setdefault(name, {})[pending] = None
-            outcome = yield from self._wait(pending, lambda: execution.resolve(pending, {"cancelled": True}))
+            outcome = execution.signals.take(pending)
+            execution.report_skipped(name, skipped)
+            if outcome is None:
+                outcome = yield from self._wait(pending, lambda: execution.resolve(pending, {"cancelled": True}))
             if outcome.get("cancelled"):
                 branch.raise_if_cancelled()
             if "value" not in outcome:
-                raise TimedOut(f"the signal {name} did not arrive in time")
+                misfit = f"; it ignored one that does not fit: {pending.misfit}" if pending.misfit else ""
+                raise TimedOut(f"the signal {name} did not arrive in time{misfit}")
+            for deeds in branch.races:
+                deeds.put_back.append(partial(execution.receive_signal, name, outcome["json"], is_oldest=True))
             return outcome["value"]
 
         return Operation(self, f"signal {name}", run)
 
     @overload
-    def call(self, service: HandlerCall[R], /) -> Operation[R]: ...
+    def call(self, service: HandlerCall[R], /, *, deadline: Limit = None) -> Operation[R]: ...
     @overload
-    def call(self, service: Message, /) -> Operation[Any]: ...
+    def call(self, service: Message, /, *, deadline: Limit = None) -> Operation[Any]: ...
     @overload
-    def call(self, service: str, key: str, action: str, data: object = None) -> Operation[Any]: ...
-    def call(self, service: Message | str, key: str = "", action: str = "", data: Any = None) -> Operation[Any]:
-        """Send a message exactly once, and return its reply. Raises `CallFailed` if the entity refuses it."""
+    def call(
+        self, service: str, key: str, action: str, data: object = None, *, deadline: Limit = None
+    ) -> Operation[Any]: ...
+    def call(
+        self, service: Message | str, key: str = "", action: str = "", data: Any = None, *, deadline: Limit = None
+    ) -> Operation[Any]:
+        """Send a message exactly once, and return its reply.
+
+        Raises `CallFailed` if the entity refuses it, or has not handled it by the deadline. It then has had no effect.
+        """
         message = _message(service, key, action, data)
-        members = self._data(message.data)
+        label = f"call {message.to} {message.action}"
+        members = self._data(message.data, label)
 
         def run(branch: Branch) -> Waiting[Any]:
-            pending = self._begin(branch, "call", message.action, members, str(message.to))
-            reply = _answer(pending, (yield from self._wait(pending, None)))
-            return typed(reply, getattr(message, "reply_type", Any), f"the reply of {message.to}")
+            execution = self._execution
+            if deadline is not None and execution.is_live and not execution.can_withdraw:
+                raise Bug(f"{label} has a deadline, which needs the cluster's upgrade to 0.4.0 to be finalized")
+            pending = self._begin(branch, "call", message.action, members, str(message.to), deadline)
+            branch.withdraw = partial(execution.withdraw, pending, "it has lost a race")
+            outcome = yield from self._wait(pending, None)
+            if "error" in outcome and pending.withdrawal and branch.scheduler.has_current_rules():
+                branch.raise_if_cancelled()
+            reply = _answer(pending, outcome)
+            return self._typed(reply, getattr(message, "reply_type", Any), f"the reply of {message.to}")
 
-        return Operation(self, f"call {message.to} {message.action}", run)
+        return Operation(self, label, run)
 
     @overload
     def send(self, service: Message, /) -> Operation[None]: ...
@@ -252,13 +280,14 @@ class Flow:
     def send(self, service: Message | str, key: str = "", action: str = "", data: Any = None) -> Operation[None]:
         """Send a message exactly once, without waiting for it. If it is refused, it is parked at the run."""
         message = _message(service, key, action, data)
-        members = self._data(message.data)
+        label = f"send {message.to} {message.action}"
+        members = self._data(message.data, label)
 
         def run(branch: Branch) -> Waiting[None]:
             self._begin(branch, "send", message.action, members, str(message.to))
             yield from ()
 
-        return Operation(self, f"send {message.to} {message.action}", run)
+        return Operation(self, label, run)
 
     @overload
     def child(self, workflow: Workflow[Input, R], input: Input = ..., *, key: str | None = None) -> Operation[R]: ...
@@ -267,7 +296,8 @@ class Flow:
     def child(self, workflow: Workflow[Any, Any] | str, input: Any = None, *, key: str | None = None) -> Operation[Any]:
         """Start another run, and return its result. Raises `CallFailed` if it fails. A cancellation is passed on."""
         name, kind = (workflow, Any) if isinstance(workflow, str) else (workflow.name, workflow.result_type)
-        members = self._data({"input": input})
+        taken = type_of_value(input) if isinstance(workflow, str) else workflow.input_type
+        members = {"data": {"input": self._execution.recordable(input, taken, f"the input of child {name}")}}
 
         def run(branch: Branch) -> Waiting[Any]:
             start = self.key.encode()[:280].decode(errors="ignore")
@@ -275,12 +305,12 @@ class Flow:
             pending = self._begin(branch, "child", "", members, f"{name}/{key or own}")
 
             def interrupt() -> None:
-                request = Pending(f"{pending.id}.c", "send", "cancel", branch, pending.to)
-                self._execution.record(request, {"data": {"reason": branch.cancellation}})
+                reason = {"data": {"reason": branch.cancellation}}
+                self._execution.record(Pending(f"{pending.id}.c", "send", "cancel", branch, pending.to, reason))
 
             if "error" in (outcome := (yield from self._wait(pending, interrupt))):
                 branch.raise_if_cancelled()
-            return typed(_answer(pending, outcome), kind, f"the result of {pending.to}")
+            return self._typed(_answer(pending, outcome), kind, f"the result of {pending.to}")
 
         return Operation(self, f"child {name}", run)
 
@@ -311,7 +341,10 @@ class Flow:
         return Operation(self, "gather", run, *branches)
 
     def race(self, first: Awaitable[T], *others: Awaitable[T]) -> Operation[tuple[int, T]]:
-        """Return the index and the result of the branch that ends first, once the others have been cancelled."""
+        """Return the index and the result of the branch that ends first, once the others have been cancelled.
+
+        A losing call is withdrawn. If it is too late for that, the call wins over a sleep or a signal.
+        """
 
         def run(parent: Branch) -> Waiting[tuple[int, T]]:
             return (yield from _run_all(parent, (first, *others), is_race=True)).results.popitem()
@@ -328,14 +361,14 @@ class Flow:
 
     def shield(self, branch: Awaitable[T]) -> Operation[T]:
         """Run an operation or a coroutine to its end. A cancellation is raised by the next operation instead."""
-        return Operation(self, "shield", lambda parent: _shielded(parent, branch), branch)
+        return Operation(self, "shield", lambda parent: shielded(parent, branch), branch)
 
     def compensate(self, undo: Awaitable[Any]) -> None:
         """Keep an operation or a coroutine, to run if the run fails or is cancelled. The last one runs first."""
         branch = self._branch()
         if not inspect.isawaitable(undo):
             raise TypeError("flow.compensate takes an operation that is not awaited, such as flow.step(undo, key)")
-        self._compensations.append((branch.next_compensation_id(), undo))
+        self._compensations.append((branch.next_compensation_id(), undo, own_context()))
         self._mark_optional(undo)
 
     def continue_as_new(self, input: object = None) -> NoReturn:
@@ -346,7 +379,7 @@ class Flow:
         branch.raise_if_cancelled()
         if not branch.is_shielded_from_cancellation():
             self._execution.cancellation = None
-        raise Restart(self._execution.round_trip(input, "the new input"))
+        raise Restart(self._execution.recordable(input, self._workflow.input_type, "the new input"))
 
     def _branch(self) -> Branch:
         if self._execution.is_closed:
@@ -365,28 +398,42 @@ class Flow:
         if label := next(filter(None, self._unawaited.values()), None):
             raise RuntimeError(f"{label} was never awaited")
 
-    def _begin(self, branch: Branch, kind: str, name: str, members: Object, to: str | None = None) -> Pending:
+    def _begin(
+        self, branch: Branch, kind: str, name: str, members: Object, to: str | None = None, limit: Limit = None
+    ) -> Pending:
         branch.raise_if_cancelled()
-        pending = Pending(branch.next_id(), kind, name, branch, to)
-        self._execution.record(pending, members)
+        pending = Pending(branch.next_id(), kind, name, branch, to, members)
+        if isinstance(limit, datetime):
+            if limit.utcoffset() is None:
+                raise ValueError(f"the time {limit} needs a time zone")
+            until = self._execution.clock + max(1, milliseconds(limit - self.now(), "a wait"))
+            pending.members = {**members, "until": until}
+        elif limit is not None:
+            pending.duration = max(1, milliseconds(limit, "a wait"))
+        if to is not None:
+            pending.arguments = _arguments.Arguments((members.get("data") or members.get("amount"),))
+        self._record(pending)
         return pending
+
+    def _record(self, pending: Pending) -> None:
+        for deeds in pending.branch.races:
+            deeds.has_acted |= pending.kind not in ("sleep", "wait")
+        self._execution.record(pending)
 
     def _wait(self, pending: Pending, interrupt: Callable[[], None] | None) -> Waiting[Object]:
         self._execution.pending[pending.id], pending.branch.interrupt = pending, interrupt
         yield from pending.branch.suspend()
         return pending.outcome
 
-    def _deadline(self, end: Duration | datetime) -> int:
-        if isinstance(end, datetime) and end.utcoffset() is None:
-            raise ValueError(f"the time {end} needs a time zone")
-        duration = end - self.now() if isinstance(end, datetime) else end
-        return self._execution.clock + max(1, milliseconds(duration, "a wait"))
-
-    def _data(self, data: object) -> Object:
+    def _data(self, data: object, label: str) -> Object:
         """A copy, because the entry may be written after the function has changed the data."""
-        refuse_secrets(data)
-        check_depth(copy := loads(dumps(data or {}).encode(), decimals=True))
-        return {"data": copy}
+        return {"data": self._execution.recordable(data or {}, Any, f"the data of {label}")}
+
+    def _typed(self, value: object, kind: Any, what: str) -> Any:
+        try:
+            return decode(value, kind, self._execution.decimals)
+        except ValueError as error:
+            raise Bug(f"{what} does not fit its type: {error}") from None
 
     def _decision(self, kind: str, held: Reservation, amount: int | None, wanted: str | None) -> Operation[Reservation]:
         members = {"reservation": held.reservation, "amount": None if amount is None else _amount(amount)}
@@ -409,62 +456,6 @@ class Flow:
         return Operation(self, f"{kind} {to}", run)
 
 
-async def run_workflow(workflow: Workflow[Any, Any], execution: Execution, key: str, value: object) -> Object:
-    """Runs the function and its compensations, and returns the members of the last turn."""
-    flow = Flow(execution, key, workflow.signals)
-    try:
-        try:
-            arguments = [from_json(value, workflow.input_type)] if workflow.takes_input else []
-        except ValueError as error:
-            raise ValueError(f"the input does not fit the function: {error}") from None
-        # As a branch of its own, so that all that it has begun is over before the compensations.
-        try:
-            result = await Operation(flow, "", lambda root: _as_main(root, workflow.function(flow, *arguments)))
-        except Restart as restart:
-            flow._check_all_awaited()
-            await Operation(flow, "", partial(_restart, execution, ending_of(restart)))
-        ending = {"then": "complete", "result": execution.round_trip(result, "the result", workflow.result_type)}
-    except Refuse as error:
-        ending = ending_of(error)
-        while flow._compensations:
-            id, undo = flow._compensations.pop()
-            try:
-                await Operation(flow, "", partial(_shielded, awaitable=undo, compensation_id=id))
-            except Refuse as failure:
-                ending = {"then": "fail", "error": f"{ending['error']}; a compensation failed: {failure}"}
-    finally:
-        for _, undo in flow._compensations:
-            discard(undo)
-    if ending["then"] == "complete":
-        flow._check_all_awaited()
-    _release_all(execution, flow._branch())
-    return ending
-
-
-def _release_all(execution: Execution, root: Branch) -> None:
-    for number, holder in execution.held.items():
-        execution.record(Pending(f"r{number}", "release", "", root, holder), {"reservation": number})
-    execution.held.clear()
-
-
-def _restart(execution: Execution, ending: Object, root: Branch) -> Waiting[NoReturn]:
-    """Offers the restart as the run's end. It continues only if a cancellation arrives before that is written."""
-    if execution.cancellation is None:
-        _release_all(execution, root)
-        execution.ending, root.interrupt = ending, root.resume
-        yield from root.suspend()
-        execution.ending = None
-    raise Cancelled(execution.cancellation)
-
-
-def _as_main(root: Branch, coroutine: Awaitable[T]) -> Waiting[T]:
-    """The function's operations are numbered from 1."""
-    group = Group(root)
-    group.spawn(0, coroutine).path = ""
-    yield from group.join()
-    return cast(T, group.results[0])
-
-
 def _run_all(parent: Branch, branches: tuple[Awaitable[Any], ...], is_race: bool) -> Waiting[Group]:
     if parent.cancellation is not None:
         for branch in branches:
@@ -479,9 +470,11 @@ def _run_all(parent: Branch, branches: tuple[Awaitable[Any], ...], is_race: bool
     return group
 
 
-def _shielded(parent: Branch, awaitable: Awaitable[T], compensation_id: str | None = None) -> Waiting[T]:
+def shielded(
+    parent: Branch, awaitable: Awaitable[T], compensation_id: str | None = None, context: Context | None = None
+) -> Waiting[T]:
     group = Group(parent, id=compensation_id)
-    branch = group.spawn(0, awaitable)
+    branch = group.spawn(0, awaitable, context)
     branch.is_shielded = True
     branch.is_compensation |= compensation_id is not None
     try:
@@ -503,7 +496,16 @@ def _message(service: Message | str, key: str, action: str, data: Any) -> Messag
 def _answer(pending: Pending, outcome: Object) -> Any:
     if "error" in outcome:
         raise CallFailed(str(pending.to), outcome["error"])
+    for deeds in pending.branch.races:
+        deeds.has_effect = True
     return outcome["value"]
+
+
+def _check_type(kind: Any, what: str) -> None:
+    try:
+        check_type(kind, what)
+    except TypeError as error:
+        raise Bug(str(error)) from None
 
 
 def _amount(amount: int) -> int:

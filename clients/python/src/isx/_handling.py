@@ -69,6 +69,8 @@ class HandlerEntity(Effects, Generic[D]):
     If the entity does not exist, `state` starts with the schema's defaults, and any change or request creates it.
     """
 
+    _last_state: tuple[object, str] | None = None
+
     def __init__(self, name: str, state: D | None = None) -> None:
         super().__init__()
         self.service, _, self.key = name.partition("/")
@@ -91,13 +93,22 @@ class HandlerEntity(Effects, Generic[D]):
 
     def delete(self) -> None:
         """Delete the entity and cancel its timers."""
-        self.deleted = True
+        self.deleted, self._last_state = True, self._state_mark()
+
+    def _state_mark(self) -> tuple[object, str]:
+        return (state := vars(self).get("state")), repr(state)
+
+    def _check_delete(self) -> None:
+        before, after = self._last_state, self._state_mark()
+        if self.deleted and before and (before[0] is not after[0] or before[1] != after[1]):
+            raise ValueError("the handler changes the state after delete(), so that change would be lost")
 
 
 def commit_of(
     entity: HandlerEntity[Any], before: Object | None, after: object, defaults: Object | None = None
 ) -> Object:
     """`before`, `after` and `defaults` are parsed JSON, which the handler cannot reach."""
+    entity._check_delete()
     if entity.deleted:
         return entity.body | ({} if before is None else {"delete": True})
     if not isinstance(after, dict):

@@ -86,7 +86,13 @@ class Connections:
         await own.close()
 
     async def exchange(
-        self, attempt: Attempt, method: str, path: str, headers: Mapping[str, str], body: bytes | None = None
+        self,
+        attempt: Attempt,
+        method: str,
+        path: str,
+        headers: Mapping[str, str],
+        body: bytes | None = None,
+        is_exact: bool = False,
     ) -> Answer:
         url = URL(attempt.gateway.url + path, encoded=True)
         if self._is_closed:
@@ -118,7 +124,7 @@ class Connections:
                     raise ValueError("the answer exceeds 64 MiB")
         if response.content_type == headers.get("accept") == "text/plain":
             return Answer(attempt.gateway, response, content.decode())
-        parsed = loads(bytes(content), self._settings.decimals)
+        parsed = loads(bytes(content), self._settings.decimals, is_exact=is_exact)
         if not isinstance(parsed, dict):
             raise ValueError("the answer is not a JSON object")
         return Answer(attempt.gateway, response, parsed)

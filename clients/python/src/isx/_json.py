@@ -14,6 +14,8 @@ from uuid import UUID
 
 import msgspec
 
+from ._numbers import DecimalFloat, with_texts
+
 Number: TypeAlias = int | float | Decimal
 Object: TypeAlias = dict[str, Any]
 
@@ -33,8 +35,23 @@ def dumps(value: object) -> str:
     return _MARKED.sub(r"\1", text)
 
 
-def loads(text: bytes, decimals: bool = False) -> Any:
-    return json.loads(text, parse_float=Decimal if decimals else _fraction, parse_int=_integer)
+def exact_dumps(value: object) -> str:
+    """Like `dumps`, but a fraction that was read with `is_exact` keeps its text."""
+    return dumps(with_texts(value))
+
+
+def to_json(value: object, keeps_none: bool) -> str:
+    """Like `exact_dumps`, for a receiver that has a type, and so can also read sets, bytes and durations."""
+    return dumps(spelled(_plain(value, keeps_none)))
+
+
+def loads(text: bytes, decimals: bool = False, *, is_exact: bool = False) -> Any:
+    fraction = Decimal if decimals else exact_fraction if is_exact else _fraction
+    return json.loads(text, parse_float=fraction, parse_int=_integer)
+
+
+def exact_fraction(text: str) -> float | Decimal:
+    return DecimalFloat(text) if isinstance(number := _fraction(text), float) else number
 
 
 def fields_of(value: object) -> Mapping[str, object] | None:
@@ -61,12 +78,29 @@ def spelled(value: object) -> object:
         return [spelled(item) for item in value]
     if isinstance(value, set | frozenset):
         return in_order(map(spelled, value))
-    return msgspec.to_builtins(value) if isinstance(value, bytes | time | timedelta) else value
+    return msgspec.to_builtins(value) if isinstance(value, bytes | time | timedelta) else with_texts(value)
 
 
 def in_order(items: Iterable[object]) -> list[object]:
     """A set has another order in each process, and equal values must have equal JSON."""
     return sorted(items, key=dumps)
+
+
+def _plain(value: object, keeps_none: bool) -> object:
+    if value is None or isinstance(value, str | int | float):
+        return value
+    if isinstance(value, set | frozenset):
+        return in_order(spelled(_plain(item, keeps_none)) for item in value)
+    if isinstance(value, list | tuple):
+        return [_plain(item, keeps_none) for item in value]
+    if isinstance(value, Mapping):
+        return {name: _plain(item, keeps_none) for name, item in value.items()}
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        pairs = ((field.name, getattr(value, field.name)) for field in dataclasses.fields(value))
+        return {name: _plain(item, keeps_none) for name, item in pairs if keeps_none or item is not None}
+    if dump := getattr(value, "model_dump", None):
+        return _fall_back(dump(by_alias=True, exclude_none=not keeps_none))
+    return value
 
 
 def _name(name: object) -> object:
@@ -84,6 +118,8 @@ def _fall_back(value: object) -> object:
 
 
 def _pydantic_json(value: object) -> Any:
+    if hasattr(value, "get_secret_value"):
+        raise TypeError(f"JSON cannot hold a {type(value).__name__}, because pydantic writes asterisks in its place")
     return sys.modules["pydantic_core"].to_jsonable_python(value)
 
 

@@ -37,17 +37,6 @@ class RequestOptions(TypedDict, total=False):
     """A W3C trace context. A malformed one is dropped."""
 
 
-class CallOptions(TypedDict, total=False):
-    idempotency_key: str | None
-    """For a day, the same call under the same key is queued once. Default: a random key."""
-    wait: int
-    """Wait up to this many seconds (0 to 50) for the reply. Default: 20."""
-    deadline: float | timedelta | None
-    """The cluster refuses the call if it has no outcome after this many seconds."""
-    traceparent: str | None
-    """A W3C trace context. A malformed one is dropped."""
-
-
 class SubmitOptions(TypedDict, total=False):
     idempotency_key: str | None
     """For a day, the same call under the same key is queued once. Default: a random key."""

@@ -16,7 +16,7 @@ from ._errors import InvalidRequest
 from ._http import Answer
 from ._json import Object, dumps
 from ._options import Query, check_names
-from ._results import CallResult, Entity, Written
+from ._results import CallState, Entity, Written
 from ._transport import Request
 
 T = TypeVar("T")
@@ -111,8 +111,8 @@ def deadline_seconds(deadline: float | timedelta | None) -> float | None:
     return seconds
 
 
-def decode_call(answer: Answer, _key: str = "") -> CallResult[Any]:
-    return convert(answer.body, CallResult)
+def decode_call(answer: Answer, _key: str = "") -> CallState:
+    return convert(answer.body, CallState)
 
 
 def decode_written(answer: Answer, key: str) -> Written[Any]:

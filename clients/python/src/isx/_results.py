@@ -75,13 +75,12 @@ class Written(Struct, Generic[D], frozen=True, rename="camel"):
     would_send: list[dict[str, str]] = field(default_factory=list)
 
 
-class CallResult(Struct, Generic[R], frozen=True):
-    """While `state` is queued there is no `version` or `reply`. Pass `request` to `call_result` to fetch them."""
+class CallState(Struct, frozen=True):
+    """The cluster's answer about a call."""
 
     request: str
     state: Literal["replied", "queued"]
-    version: int | None = None
-    reply: R | None = None
+    reply: Any = None
     cause: str | None = None
     """Why it is still queued, if the cluster has said so."""
     parked: bool = False

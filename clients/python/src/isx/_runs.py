@@ -3,32 +3,38 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import math
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeAlias, TypeVar, cast
 
-from msgspec import Struct, convert
+from msgspec import convert
 
 from ._calls import POLL_SECONDS, check_wait
+from ._codec import encode, typed
+from ._commit import Condition
 from ._errors import IsxError, Unavailable, UnknownOutcome
-from ._json import Object, loads
-from ._models import from_json, to_json
+from ._json import Object
+from ._numbers import with_texts
 from ._requests import path_of, reply_wait, with_query, write_request
 from ._results import R
 from ._transport import Request, Transport
+from ._types import type_of_value
+from ._workflow import Workflow
 
 if TYPE_CHECKING:
-    from ._flow import Workflow
     from ._sync import Client
 
 T = TypeVar("T")
 RunState: TypeAlias = Literal["pending", "running", "parked", "completed", "failed", "cancelled"]
+Where: TypeAlias = Mapping[str, object] | Sequence[Condition]
 
 
-class RunStatus(Struct, frozen=True):
-    """A run's document. A pending run has signals, but has not been started."""
+@dataclasses.dataclass(frozen=True)
+class RunStatus:
+    """A run's document. A pending run has early signals, but has not been started."""
 
     key: str
     state: RunState
@@ -41,6 +47,13 @@ class RunStatus(Struct, frozen=True):
     cancelling: bool = False
     result: Any = None
     error: str | None = None
+    untaken: dict[str, int] = dataclasses.field(default_factory=dict, hash=False)
+    """How many signals of each name the function has not taken."""
+    fields: dict[str, Any] = dataclasses.field(default_factory=dict, hash=False)
+    """What the run has published."""
+
+
+_OWN_FIELDS = {field.name for field in dataclasses.fields(RunStatus)} - {"key", "fields"} | {"dropped", "postponed"}
 
 
 class RunError(IsxError):
@@ -62,7 +75,8 @@ class RunPending(RunError):
 
 
 def status_of(key: str, document: Object) -> RunStatus:
-    return convert({**document, "key": key}, RunStatus)
+    published = {name: value for name, value in document.items() if name not in _OWN_FIELDS}
+    return convert({**document, "key": key, "fields": published}, RunStatus)
 
 
 class AsyncRun(Generic[R]):
@@ -71,26 +85,42 @@ class AsyncRun(Generic[R]):
     def __init__(self, transport: Transport, workflow: Workflow[Any, R] | str, key: str) -> None:
         self._transport, self.key = transport, key
         self.workflow = workflow if isinstance(workflow, str) else workflow.name
-        self._result_type = Any if isinstance(workflow, str) else workflow.result_type
+        self._declared = None if isinstance(workflow, str) else workflow
+        self._result_type = self._declared.result_type if self._declared else Any
         self._path = path_of(self.workflow, key, "run")
         self._ended: RunStatus | None = None
         self.is_new = False
 
     async def signal(
-        self, name: str, value: object = None, *, idempotency_key: str | None = None, traceparent: str | None = None
+        self,
+        name: str,
+        value: object = None,
+        *,
+        early: bool = False,
+        idempotency_key: str | None = None,
+        traceparent: str | None = None,
     ) -> None:
         options = {"idempotency_key": idempotency_key, "traceparent": traceparent}
-        path = path_of(self.workflow, self.key, "run", "signals", name)
-        await self._write(write_request("POST", path, loads(to_json(value).encode()), options, lambda *_: None))
+        path = with_query(
+            path_of(self.workflow, self.key, "run", "signals", name), {"early": "true" if early else None}
+        )
+        kind = self._declared.signal_types.get(name, Any) if self._declared else Any
+        body = encode(
+            value, type_of_value(value) if kind is Any else kind, f"the signal {name}", keeps_none=kind is Any
+        )
+        await self._write(write_request("POST", path, with_texts(body), options, lambda *_: None))
 
-    async def cancel(self, reason: str | None = None, *, force: bool = False) -> bool:
-        body = {"reason": reason, "force": force}
+    async def cancel(self, reason: str | None = None, *, force: bool = False, children: bool = False) -> bool:
+        body = {"reason": reason, "force": force} | ({"children": True} if children else {})
         request = write_request("POST", f"{self._path}/cancel", body, {}, lambda answer, _: answer.body["accepted"])
         return bool(await self._write(request))
 
+    async def retry(self) -> None:
+        await self._write(write_request("POST", f"{self._path}/retry", {}, {}, lambda *_: None))
+
     async def status(self, *, wait: int = 0) -> RunStatus:
         request = Request("GET", self._path, lambda answer: status_of(self.key, answer.body), wait=reply_wait(wait))
-        request.entity = (self.workflow, self.key)
+        request.entity, request.is_exact = (self.workflow, self.key), self._result_type is not Any
         return await self._transport.call(request)
 
     async def result(self, *, wait: float = 20) -> R:
@@ -103,7 +133,7 @@ class AsyncRun(Generic[R]):
                     raise
                 await asyncio.sleep(0.05)
         if known.state == "completed":
-            return cast(R, from_json(known.result, self._result_type))
+            return cast(R, typed(known.result, self._result_type, "the result", self._transport.settings.decimals))
         kind = {"failed": RunFailed, "cancelled": RunCancelled}.get(known.state, RunPending)
         verb = {"failed": "failed", "cancelled": "was cancelled"}.get(known.state, f"is {known.state}")
         detail = known.error or (known.waiting and f"it waits for {known.waiting}")
@@ -112,25 +142,38 @@ class AsyncRun(Generic[R]):
         raise error
 
     async def journal(self) -> AsyncIterator[Object]:
+        async for page, is_continued in self._pages(False):
+            if not is_continued:
+                raise IsxError(f"{self.workflow}/{self.key} has started a new journal; read it again")
+            for entry in page:
+                yield entry
+
+    async def _whole_journal(self) -> list[Object]:
+        entries: list[Object] = []
+        async for page, is_continued in self._pages(True):
+            entries[len(entries) if is_continued else 0 :] = page
+        return entries
+
+    async def _pages(self, is_exact: bool) -> AsyncIterator[tuple[list[Object], bool]]:
         cursor = None
         while True:
             request = Request("GET", with_query(f"{self._path}/journal", {"after": cursor}), lambda answer: answer.body)
-            request.entity = (self.workflow, self.key)
+            request.entity, request.is_exact = (self.workflow, self.key), is_exact
             page = await self._transport.call(request)
-            if cursor not in (None, page["after"]):
-                raise IsxError(f"{self.workflow}/{self.key} has started a new journal; read it again")
-            for entry in page["entries"]:
-                yield entry
+            yield page["entries"], cursor in (None, page["after"])
             if not page["more"]:
                 return
             cursor = page["cursor"]
 
     async def _start(self, input: object, wait: int, traceparent: str | None) -> AsyncRun[R]:
         options = {"wait": reply_wait(wait), "traceparent": traceparent}
-        request = write_request("POST", self._path, input, options, lambda answer, _: answer)
+        kind = self._declared.input_type if self._declared else Any
+        body = encode(input, type_of_value(input) if kind is Any else kind, f"the input of {self.workflow}")
+        request = write_request("POST", self._path, with_texts(body), options, lambda answer, _: answer)
+        request.is_exact = self._result_type is not Any
         answer = await self._write(request)
         self.is_new = answer.response.status == 201
-        if (status := status_of(self.key, answer.body)).ended:
+        if (status := status_of(self.key, answer.body)).state == "completed":
             self._ended = status
         return self
 
@@ -155,16 +198,32 @@ class Run(Generic[R]):
         """Whether the `start` that returned this handle began the run."""
 
     def signal(
-        self, name: str, value: object = None, *, idempotency_key: str | None = None, traceparent: str | None = None
+        self,
+        name: str,
+        value: object = None,
+        *,
+        early: bool = False,
+        idempotency_key: str | None = None,
+        traceparent: str | None = None,
     ) -> None:
-        """Send a signal. The run keeps it until its function asks for it, also if it has not been started yet."""
+        """Send a signal, which the run keeps until its function asks for it.
+
+        Raise `NotFound` if the run has not been started, unless the signal is `early`.
+        """
         self._client._runner.run(
-            self._async.signal(name, value, idempotency_key=idempotency_key, traceparent=traceparent)
+            self._async.signal(name, value, early=early, idempotency_key=idempotency_key, traceparent=traceparent)
         )
 
-    def cancel(self, reason: str | None = None, *, force: bool = False) -> bool:
-        """Raise `Cancelled` in the function, or with `force` end the run without it. False if it has already ended."""
-        return self._client._runner.run(self._async.cancel(reason, force=force))
+    def cancel(self, reason: str | None = None, *, force: bool = False, children: bool = False) -> bool:
+        """Raise `Cancelled` in the function. False if the run has already ended.
+
+        `force` ends the run at once instead, and with `children` also the runs that it waits for.
+        """
+        return self._client._runner.run(self._async.cancel(reason, force=force, children=children))
+
+    def retry(self) -> None:
+        """Continue a parked run, or a failed one that has not compensated. Its steps keep their idempotency keys."""
+        self._client._runner.run(self._async.retry())
 
     def status(self, *, wait: int = 0) -> RunStatus:
         """Read the run. `wait` waits up to 50 seconds until it has ended or is parked."""

@@ -1,17 +1,19 @@
 """Derives a service's schema from Python types, and writes it as TOML."""
 
+import dataclasses
 import functools
 import importlib
 import json
 import re
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any
+from typing import Any, get_args, get_origin
 
 from msgspec import NODEFAULT
 from msgspec import inspect as types
 
 from ._json import Object, dumps, loads, spelled
+from ._types import bare, is_native, is_record, is_union, members_of
 
 _NESTING_MAX = 7
 _BOUNDS = {
@@ -39,7 +41,7 @@ _LIMITS = {"ge": "minimum", "le": "maximum", "gt": "exclusiveMinimum", "lt": "ex
 def type_of(kind: Any, place: str, with_defaults: bool = False) -> Object:
     """The type in a schema's terms. What those cannot express is `json`, which only the code checks."""
     try:
-        schema = _json_schema(types.type_info(kind), ())
+        schema = _json_schema(_type_info(kind, ()), ())
     except TypeError as error:
         raise TypeError(f"{place}: {error}") from None
     return _convert(schema, {}, place, 0, with_defaults)
@@ -103,6 +105,28 @@ def _value(value: object) -> str:
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f") if isinstance(value, str) else dumps(value)
 
 
+def _type_info(kind: Any, outer: tuple[Any, ...]) -> types.Type:
+    """msgspec's description of a type, also if the type contains a union that msgspec does not read."""
+    if is_native(kind):
+        return types.type_info(kind)
+    kind = bare(kind)
+    origin, parts = get_origin(kind), [_type_info(part, outer) for part in get_args(kind) if part is not ...]
+    if is_union(kind):
+        return types.UnionType(tuple(parts))
+    if is_record(kind) and kind not in outer:
+        known = {field.name: field for field in dataclasses.fields(kind)} if dataclasses.is_dataclass(kind) else {}
+        fields = []
+        for name, member in members_of(kind).items():
+            default, make = (known[name].default, known[name].default_factory) if known else (None, None)
+            is_required = default is make if known else name in kind.__required_keys__
+            default = NODEFAULT if default is dataclasses.MISSING else default
+            fields.append(types.Field(name, name, _type_info(member, (*outer, kind)), is_required, default))
+        return types.DataclassType(kind, tuple(fields))
+    if origin is not None and issubclass(origin, Mapping):
+        return types.DictType(*parts[:2])  # type: ignore[arg-type]
+    return types.ListType(parts[0]) if len(parts) == 1 else types.AnyType()
+
+
 def _json_schema(info: types.Type, outer: tuple[type, ...]) -> Object:
     """As much of a JSON Schema as `_convert` reads. msgspec's own does not tell a datetime from a string."""
 
@@ -156,7 +180,11 @@ def _pydantic_generator() -> Any:
             return {"type": "number"} | {to: schema[name] for name, to in _LIMITS.items() if name in schema}
 
         def model_fields_schema(self, schema: Object) -> Any:
-            result = super().model_fields_schema(schema)
+            written = {
+                name: field | {"validation_alias": field.get("serialization_alias", name)}
+                for name, field in schema["fields"].items()
+            }
+            result = super().model_fields_schema(schema | {"fields": written})
             for field in schema.get("computed_fields", []):
                 name = field.get("alias", field["property_name"])
                 result["properties"][name] = self.generate_inner(field["return_schema"])

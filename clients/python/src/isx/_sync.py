@@ -8,7 +8,7 @@ import math
 import os
 import time
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Generic, Self, Unpack, cast, overload
 
@@ -17,12 +17,10 @@ from ._calls import CallHandle, blocking_handles, with_reply_type
 from ._commit import Commit, HandlerCall
 from ._entities import EntityType
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
-from ._flow import Workflow
 from ._history import TimelineEntry, TimelinePage
 from ._jobs import Job, JobAction, SkippedEntity
 from ._json import Object
 from ._options import (
-    CallOptions,
     ClientOptions,
     JobOptions,
     PutOptions,
@@ -36,7 +34,6 @@ from ._options import (
     WriteOptions,
 )
 from ._results import (
-    CallResult,
     Change,
     Child,
     D,
@@ -51,9 +48,10 @@ from ._results import (
     Written,
 )
 from ._runner import Runner
-from ._runs import Run, RunState, RunStatus
+from ._runs import Run, RunState, RunStatus, Where
 from ._update import Update
 from ._watch import AsyncWatch
+from ._workflow import Workflow
 
 
 class Client:
@@ -127,9 +125,11 @@ class Client:
         """A handle of a run. It makes no request."""
         return Run(self, workflow, key)
 
-    def runs(self, workflow: Workflow[Any, Any] | str, state: RunState | None = None) -> Iterator[RunStatus]:
-        """Iterate over a workflow's runs. A list by state uses an index, which lags."""
-        return self._runner.iterate(self._runner.client.runs(workflow, state))
+    def runs(
+        self, workflow: Workflow[Any, Any] | str, state: RunState | None = None, *, where: Where = ()
+    ) -> Iterator[RunStatus]:
+        """Iterate over a workflow's runs. `where` tests published fields. Both filters use indexes, which lag."""
+        return self._runner.iterate(self._runner.client.runs(workflow, state, where=where))
 
     def job(self, job: str) -> Job:
         """Read a job by its id."""
@@ -242,16 +242,6 @@ class Service(Generic[D, Input, Patch]):
         return self._run(self._async.commit(key, commit, **options))
 
     @overload
-    def call(self, key: HandlerCall[R], /, **options: Unpack[CallOptions]) -> CallResult[R]: ...
-    @overload
-    def call(
-        self, key: str, handler: str, data: Mapping[str, object] | None = None, **options: Unpack[CallOptions]
-    ) -> CallResult[Any]: ...
-    def call(self, key: Any, handler: str = "", data: Any = None, **options: Unpack[CallOptions]) -> CallResult[Any]:
-        """Queue a message for a handler, and wait for its reply. A refusal raises `Refused`."""
-        return self._run(self._async.call(key, handler, data, **options))
-
-    @overload
     def invoke(self, key: HandlerCall[R], /, *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R: ...
     @overload
     def invoke(
@@ -281,10 +271,6 @@ class Service(Generic[D, Input, Patch]):
         """The handle of an earlier call, by its request id or its idempotency key."""
         return CallHandle(self, key, request)
 
-    def call_result(self, key: str, request: str, *, wait: int = 0) -> CallResult[Any] | None:
-        """Fetch the result of an earlier call, or raise its refusal. None means unknown or expired."""
-        return self._run(self._async.call_result(key, request, wait=wait))
-
     def timers(self, key: str) -> builtins.list[Timer]:
         return self._run(self._async.timers(key))
 
@@ -298,7 +284,7 @@ class Service(Generic[D, Input, Patch]):
         """Read, change and write a document. `change` edits it or returns a new one, and reruns after a conflict."""
         update = Update(f"{self.name}/{key}", initial, self._async._transport.settings.timeout)
         while True:
-            entity = self.get(key)
+            entity = self._run(self._async._get(key, is_exact=True))
             changed = change(document := update.document(entity))
             try:
                 commit = update.commit(entity, document if changed is None else changed)

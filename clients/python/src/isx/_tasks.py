@@ -11,13 +11,15 @@ from typing import Any
 
 from ._driver import Runs
 from ._errors import InvalidRequest, IsxError, Unavailable, from_problem
-from ._flow import Workflow
 from ._handling import HandlerEntity, HandlerMessage, LeasedMessage, Refuse, commit_of
-from ._json import Object, dumps, loads
+from ._json import Object, dumps, exact_dumps, loads
+from ._outcomes import Cancelled
+from ._pools import Pool
 from ._requests import MAX_BODY_BYTES
 from ._threads import HandlerThreads
 from ._transport import Transport
 from ._work import Batcher, Task, decode_lost_leases, decode_receipts
+from ._workflow import Workflow
 
 Function = Callable[[HandlerEntity[Any], HandlerMessage[Any]], Any]
 
@@ -66,8 +68,11 @@ class TaskRunner:
         transport: Transport,
         functions: Mapping[str, Function],
         workflows: Mapping[str, Workflow[Any, Any]],
+        pools: Mapping[str, Pool],
         is_stopping: Callable[[], bool],
+        on_difference: Callable[[str], None] | None,
     ) -> None:
+        self._pools = pools
         self._settings, self._functions, self._is_stopping = transport.settings, functions, is_stopping
         self._threads = HandlerThreads()
         self._latest: dict[str, asyncio.Future[_Run | None]] = {}
@@ -76,7 +81,10 @@ class TaskRunner:
         self._leases = Batcher(transport, "extend", decode_lost_leases)
         self.overdue: set[asyncio.Future[Any]] = set()
         """Handlers that are past their timeout and still occupy a thread."""
-        self._workflows, self._runs = workflows, Runs(transport, self._threads, self.overdue, is_stopping)
+        self._workflows, self._runs = (
+            workflows,
+            Runs(transport, self._threads, self.overdue, is_stopping, on_difference),
+        )
 
     async def close(self) -> None:
         self._threads.close()
@@ -165,7 +173,8 @@ class TaskRunner:
         self, name: str, task: Task, state: Object | None, message: LeasedMessage
     ) -> tuple[bytes, Object | None, bool]:
         try:
-            result, state, is_last = await self._handle(self._functions[name], task, state, message)
+            async with self._pools[name].slots:
+                result, state, is_last = await self._handle(self._functions[name], task, state, message)
             if len(result) > _RESULTS_BYTES:
                 raise ValueError(f"the result has {len(result)} bytes; the limit is {_RESULTS_BYTES}")
         except Exception as error:
@@ -183,12 +192,14 @@ class TaskRunner:
             entity.state.update(self._copy(task.defaults))
         try:
             reply = await self._invoke(function, entity, message, task.timeout_seconds)
-        except Refuse as refusal:
+        except (Refuse, Cancelled) as refusal:
             return _result(message, refuse=_text(str(refusal))), before, False
         after = None if entity.deleted else self._copy(entity.state)
         commit = commit_of(entity, before, after, task.defaults)
         result = _result(message, commit=commit or None, reply=reply)
-        # The cluster adds defaults to a new document, and the next message must see them.
+        if after is not None and ("patch" in commit or "ops" in commit):
+            # The cluster adds them to each document that it stores.
+            after = after | {name: value for name, value in (task.defaults or {}).items() if name not in after}
         return result, None if before is None else after, entity.deleted or "put" in commit
 
     async def _invoke(
@@ -257,7 +268,7 @@ class TaskRunner:
         return dict(receipt)
 
     def _copy(self, state: object) -> Any:
-        return loads(dumps(state).encode(), self._settings.decimals)
+        return loads(exact_dumps(state).encode(), self._settings.decimals, is_exact=True)
 
 
 def _call(function: Function, entity: HandlerEntity[Any], message: HandlerMessage[Any]) -> object:
@@ -270,7 +281,7 @@ def _call(function: Function, entity: HandlerEntity[Any], message: HandlerMessag
 
 def _result(message: HandlerMessage[Any], **members: object) -> bytes:
     given = {name: value for name, value in members.items() if value is not None}
-    return dumps({"id": message.id, "attempt": message.attempt, **given}).encode()
+    return exact_dumps({"id": message.id, "attempt": message.attempt, **given}).encode()
 
 
 def _failure(message: HandlerMessage[Any], error: Exception) -> bytes:

@@ -45,6 +45,8 @@ class Request(Generic[T]):
     entity: tuple[str, str] | None = None
     wait: int = 0
     is_write: bool = False
+    is_exact: bool = False
+    """The answer's fractions keep their text."""
     needs_current_node: bool = False
     may_be_applied: bool = False
     has_separate_attempts: bool = False
@@ -153,7 +155,9 @@ class Transport:
             async with asyncio.timeout(limit):
                 if request.needs_current_node:
                     await self._require_current(replace(attempt))
-                answer = await self._connections.exchange(attempt, request.method, request.path, headers, request.body)
+                answer = await self._connections.exchange(
+                    attempt, request.method, request.path, headers, request.body, request.is_exact
+                )
             self.router.is_stale |= "isx-leader" in answer.response.headers
             if answer.response.status < 300:
                 return request.decode(answer)

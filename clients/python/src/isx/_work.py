@@ -1,6 +1,7 @@
 """A worker's requests to `/v1/_work`."""
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -33,12 +34,20 @@ class Task(Struct, rename="camel"):
     early_results: bool = False
 
 
-async def pull(transport: Transport, handlers: Sequence[str], tasks: int, messages: int) -> list[Task]:
-    limits = {"maxTasks": tasks, "maxMessages": messages, "leaseSeconds": LEASE_SECONDS, "waitSeconds": _WAIT_SECONDS}
+async def pull(
+    transport: Transport, handlers: Sequence[str], tasks: int, messages: int, is_aligned: bool
+) -> list[Task]:
+    """Aligned pulls that find nothing end together, so that one pull can replace them."""
+    wait = round(max(0.1, -time.monotonic() % _WAIT_SECONDS), 3) if is_aligned else _WAIT_SECONDS
+    limits = {"maxTasks": tasks, "maxMessages": messages, "leaseSeconds": LEASE_SECONDS, "waitSeconds": wait}
     body = dumps({"handlers": handlers, **limits}).encode()
-    request = _request(body, lambda answer: convert(answer.body["tasks"], list[Task]), _WAIT_SECONDS)
+    request = _request(body, lambda answer: [_task(task) for task in answer.body["tasks"]], _WAIT_SECONDS)
     request.headers["prefer"] = "isolation"
     return await transport.call(request)
+
+
+def _task(task: Object) -> Task:
+    return convert(task | {name: float(task[name]) for name in ("leaseSeconds", "timeoutSeconds")}, Task)
 
 
 def decode_receipts(body: Object) -> list[Object]:
@@ -51,7 +60,7 @@ def decode_lost_leases(body: Object) -> list[bool]:
 
 
 def _request(body: bytes, decode: Any, wait: int = 0) -> Request[list[Any]]:
-    return Request("POST", "/v1/_work", decode, body, {"content-type": "application/json"}, wait=wait)
+    return Request("POST", "/v1/_work", decode, body, {"content-type": "application/json"}, wait=wait, is_exact=True)
 
 
 _Item = tuple[bytes, asyncio.Future[Any]]

@@ -19,7 +19,7 @@ from ._sync import Client
 from ._transport import Request
 from ._worker import Worker
 
-__all__ = ["NotQuiet", "TestCluster", "cluster"]
+__all__ = ["NotDeterministic", "NotQuiet", "TestCluster", "cluster"]
 
 # The node judges certificates by its own clock.
 _LONGEST_CERTIFICATES = ("--node-validity=3650d", "--client-validity=3650d")
@@ -27,6 +27,10 @@ _LONGEST_CERTIFICATES = ("--node-validity=3650d", "--client-validity=3650d")
 
 class NotQuiet(TimeoutError):
     """The cluster still has work after the timeout. The text says which."""
+
+
+class NotDeterministic(AssertionError):
+    """A replay of a run differs from its first execution. The text says how."""
 
 
 class TestCluster:
@@ -40,6 +44,8 @@ class TestCluster:
         self._workers: list[tuple[Worker, asyncio.Task[None], threading.Thread]] = []
         self._serving: asyncio.Task[None] | None = None
         """The worker of the last deployment."""
+        self._replays = True
+        self._differences: list[str] = []
 
     def settle(self, *, timeout: float = 20) -> None:
         """Wait until no message is under way, no handler or step is running, and no timer is due."""
@@ -65,6 +71,7 @@ class TestCluster:
             if self._serving and self._serving.done():
                 self._serving.result()
             answer = self._skip(left)
+            self._check_replays()
             if answer["busy"] is None:
                 return
             if answer["secondsLeft"] < left:
@@ -83,6 +90,11 @@ class TestCluster:
             worker.stop()
         self._start_worker(app)
 
+    def _check_replays(self) -> None:
+        if self._differences:
+            found, self._differences[:] = "\n".join(self._differences), []
+            raise NotDeterministic(f"a replay differs from the first execution of {found}")
+
     def _skip(self, seconds: float) -> Object:
         headers, body = {"content-type": "application/json"}, dumps({"seconds": seconds}).encode()
         request = Request("POST", "/v1/_time", lambda answer: dict(answer.body), body, headers, wait=1)
@@ -90,6 +102,7 @@ class TestCluster:
 
     def _start_worker(self, app: App) -> None:
         worker, self._serving = app.worker(self.client), None
+        worker._on_difference = self._differences.append if self._replays else None
         if worker._functions or worker._workflows:
             loop = asyncio.new_event_loop()
             serving = self._serving = loop.create_task(worker.serve())
@@ -108,10 +121,13 @@ class TestCluster:
 
 
 @contextlib.contextmanager
-def cluster(app: App | None = None, *, schemas: Sequence[str | os.PathLike[str]] = ()) -> Iterator[TestCluster]:
+def cluster(
+    app: App | None = None, *, schemas: Sequence[str | os.PathLike[str]] = (), replay: bool = True
+) -> Iterator[TestCluster]:
     """Start a cluster on free ports, with the application's services and worker. `schemas` names further TOML files.
 
     It needs `isxctl` and `isxd`, in `PATH` or in the folder `ISX_BIN`. Leaving the block removes the cluster.
+    With `replay`, the worker replays each run after each turn, and a difference fails the test.
     """
     folder = Path(tempfile.mkdtemp(prefix="isx-test-"))
     contexts = folder / "contexts.toml"
@@ -127,9 +143,11 @@ def cluster(app: App | None = None, *, schemas: Sequence[str | os.PathLike[str]]
         test, app = TestCluster(client, environment), app or App()
         if schemas or app.schemas():
             app._apply([], environment, [Path(path) for path in schemas])
+        test._replays = replay
         test._start_worker(app)
         stack.callback(test._close)
         yield test
+        test._check_replays()
 
 
 def _run(arguments: Sequence[str], environment: dict[str, str]) -> str:
