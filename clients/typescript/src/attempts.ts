@@ -2,9 +2,11 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { inspect } from "node:util";
 
+import { isCancelled } from "./cancellations.js";
 import type { Attempted, Step } from "./execution.js";
 import { Refuse } from "./handling.js";
 import type { StepOptions } from "./options.js";
+import type { RecordedError } from "./outcomes.js";
 import { checkCount, checkNames } from "./requests.js";
 
 const TIMER_MS_MAX = 2 ** 31 - 1;
@@ -40,7 +42,7 @@ export function retryOf(options: StepOptions): Step["retry"] {
       throw new RangeError(`${name} must be a number from ${least} to 300 years, not ${seconds}`);
     }
   }
-  return { attempts, backoffSeconds, maxBackoffSeconds, timeoutSeconds, park };
+  return { attempts, backoffSeconds, maxBackoffSeconds, timeoutSeconds, park, canFail: options.attempts !== undefined };
 }
 
 export class Attempt {
@@ -49,7 +51,10 @@ export class Attempt {
   readonly #controller = new AbortController();
   #reject: (error: Error) => void = () => {};
 
-  constructor({ key, name, failures, run, retry: { timeoutSeconds } }: Step, traceparent: string | null) {
+  constructor(
+    { key, name, failures, run, context: variables, retry: { timeoutSeconds } }: Step,
+    traceparent: string | null,
+  ) {
     const controller = this.#controller;
     const context = {
       key,
@@ -65,14 +70,15 @@ export class Attempt {
     const timer = setTimeout(timeOut, Math.min(1000 * timeoutSeconds, TIMER_MS_MAX));
     this.ended = new Promise((resolve, reject) => {
       this.#reject = reject;
-      Promise.resolve(current.run(context, run)).then(resolve, reject);
+      Promise.resolve(variables.run(undefined, () => current.run(context, run))).then(resolve, reject);
     })
       .finally(() => clearTimeout(timer))
       .then(
         (value) => ({ value }),
         (cause: unknown) => {
-          const isFinal = cause instanceof Refuse;
-          return { error: shortened((isFinal ? cause.message : textOf(cause)) + causesOf(cause)), isFinal, cause };
+          const isFinal = cause instanceof Refuse || isCancelled(cause);
+          const error = shortened((isFinal ? cause.message : textOf(cause)) + causesOf(cause));
+          return { error, isFinal, cause, causes: recorded(cause) };
         },
       );
   }
@@ -99,6 +105,16 @@ export function textOf(thrown: unknown): string {
 function causesOf(thrown: unknown, depth = 5): string {
   if (!(thrown instanceof Error) || thrown.cause === undefined || depth === 0) return "";
   return `; caused by ${textOf(thrown.cause)}${causesOf(thrown.cause, depth - 1)}`;
+}
+
+function recorded(thrown: unknown, depth = 5): RecordedError[] {
+  if (!(thrown instanceof Error) || depth === 0) return [];
+  // A subclass inherits `name` unless it sets its own.
+  const type = ["Error", "Refuse"].includes(thrown.name) ? thrown.constructor.name : thrown.name;
+  return [
+    { type: shortened(String(type)), message: shortened(String(thrown.message)) },
+    ...recorded(thrown.cause, depth - 1),
+  ];
 }
 
 /** The round trip replaces lone surrogates, which the cluster would reject. */

@@ -2,30 +2,64 @@
 //
 // A branch is a call of an async function. Its operations are numbered below its own path, so their ids do not depend
 // on the order in which branches proceed.
-import { AsyncLocalStorage } from "node:async_hooks";
+import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 
+import { Cancelled, CancelledRefusal, isCancelled, Thrown } from "./cancellations.js";
 import { Refuse } from "./handling.js";
-import { Cancelled } from "./outcomes.js";
+import { CallFailed, StepFailed } from "./outcomes.js";
 import { Microtasks, Promises } from "./promises.js";
+import type { RaceScope } from "./races.js";
 
 const FOREIGN =
   "a workflow can await only the operations of its flow, each in the branch that began it: " +
   "put I/O into flow.step, and use flow.sleep in place of setTimeout";
 
-const current = new AsyncLocalStorage<Branch>();
+const HIDDEN_CALL =
+  "Promise.race cannot withdraw a call inside an async function: use flow.race, or flow.shield to let the call continue";
+
+// A loop that swallows each cancellation is stopped after so many.
+const REPEATS_MAX = 10_000;
+
+const current = new AsyncLocalStorage<Branch | undefined>();
 const microtasks = new Microtasks(() => current.getStore()?.promises);
+
+/** The stores of every `AsyncLocalStorage`, as they are when it is made. */
+export class Context {
+  readonly #resource = new AsyncResource("isx");
+
+  /** Runs code in a copy of them, as a part of `branch` or outside the workflow. */
+  run<T>(branch: Branch | undefined, code: () => T): T {
+    return this.#resource.runInAsyncScope(() =>
+      new AsyncResource("isx").runInAsyncScope(() => current.run(branch, code)),
+    );
+  }
+}
+
+/** What one branch of a race has done, with its descendants. */
+export class Deeds {
+  /** It has begun an operation other than a wait. */
+  hasActed = false;
+  /** A call, a child or a reservation has succeeded. */
+  hasEffect = false;
+  /** These return the signals that it has taken. */
+  readonly putBack: (() => void)[] = [];
+}
 
 /** Carries the input of `continueAsNew` out of the function. It is never thrown, so no `catch` can drop it. */
 export class Restart {
   constructor(readonly input: unknown) {}
 }
 
-export type Outcome = { value: unknown; error?: undefined } | { error: Refuse | Restart };
+export type Outcome = { value: unknown; error?: undefined } | { error: Refuse | Cancelled | Restart };
 
 /** One thing that a branch waits for. With `Promise.all` it has several. */
 export class Wait {
   /** Each wait has its own, so the loser of a `Promise.race` cannot consume the cancellation of the others. */
   cancellation: string | undefined;
+  /** Takes back the call that it waits for. */
+  withdraw?: () => void;
+  /** It is a sleep or a wait for a signal. */
+  isIdle = false;
 
   constructor(
     readonly branch: Branch,
@@ -40,7 +74,7 @@ export class Wait {
   }
 
   resume(): void {
-    this.interrupt = undefined;
+    this.interrupt = this.withdraw = undefined;
     this.branch.scheduler.ready.push(this);
   }
 }
@@ -55,6 +89,11 @@ export class Branch {
   isCompensation: boolean;
   /** The reason of a cancellation that the running code has not been given yet. */
   cancellation: string | undefined;
+  /** One item for each race around it. The innermost is last. */
+  races: readonly Deeds[];
+
+  hasSeenCancellation = false;
+  #thrown: Thrown | undefined;
   #operations = 0;
   #compensations = 0;
   #wasCancelled = false;
@@ -67,11 +106,29 @@ export class Branch {
     readonly parent: Branch | undefined,
     body: () => unknown,
     private readonly onEnd: (outcome: Outcome) => void,
+    context = new Context(),
   ) {
-    this.promises = new Promises(parent?.promises);
+    this.races = parent?.races ?? [];
+    this.promises = new Promises(this, parent?.promises);
     this.isCompensation = parent?.isCompensation ?? false;
     parent?.children.add(this);
-    new Wait(this, () => current.run(this, () => this.#run(body))).resume();
+    new Wait(this, () => context.run(this, () => this.#run(body))).resume();
+  }
+
+  get isCancelling(): boolean {
+    return this.#thrown?.isRecognized === false;
+  }
+
+  /** A race that a worker of 0.3.0 has begun continues as it was. */
+  raceScope(): RaceScope | undefined {
+    return this.scheduler.hasCurrentRules() ? this : undefined;
+  }
+
+  refuseHiddenCalls(known: number, hasWaited: boolean): void {
+    const waits = [...this.waits];
+    if (waits.filter((wait) => wait.withdraw).length > known && (hasWaited || waits.some((wait) => wait.isIdle))) {
+      this.scheduler.fail(new TypeError(HIDDEN_CALL));
+    }
   }
 
   get hasEnded(): boolean {
@@ -94,10 +151,33 @@ export class Branch {
     return `c${this.path.replaceAll(".", "x")}${++this.#compensations}`;
   }
 
-  throwIfCancelled(): void {
-    const reason = this.cancellation;
-    this.cancellation = undefined;
-    if (reason !== undefined) throw new Cancelled(reason);
+  throwIfCancelled(reason = this.cancellation): void {
+    if (reason === undefined) return;
+    this.throwCancellation(new (this.scheduler.hasCurrentRules() ? Cancelled : CancelledRefusal)(reason));
+  }
+
+  throwCancellation(error: Cancelled): never {
+    [this.cancellation, this.hasSeenCancellation] = [undefined, true];
+    if (!(error instanceof CancelledRefusal)) {
+      if (!this.#thrown || this.#thrown.isRecognized) this.#thrown = new Thrown(error);
+      this.#thrown.note(error);
+    }
+    throw error;
+  }
+
+  /** Renews a cancellation that the code has swallowed. Returns false if the code must not continue. */
+  enter(label: string): boolean {
+    if (!this.#thrown?.refuses(label)) return true;
+    this.cancellation ??= this.#thrown.error.message;
+    if (this.#thrown.repeats > REPEATS_MAX) this.return({ error: this.#thrown.reported });
+    return this.#thrown.repeats <= REPEATS_MAX;
+  }
+
+  /** Called on the loser of a race, before its cancellation. */
+  withdrawCalls(winner?: Branch): void {
+    if (this.#wasCancelled && winner && winner.#wasCancelled) return;
+    for (const wait of this.waits) wait.withdraw?.();
+    for (const child of this.children) if (!child.isShielded) child.withdrawCalls();
   }
 
   /** `ended` is the branch whose end causes this. If both were cancelled, this one's cleanup continues. */
@@ -119,7 +199,9 @@ export class Branch {
 
   return(outcome: Outcome): void {
     if (!this.scheduler.admits()) return;
-    this.#outcome ??= outcome;
+    const hasCleanupFailed = outcome.error instanceof StepFailed || outcome.error instanceof CallFailed;
+    this.#outcome ??=
+      this.#thrown?.isRecognized === false && !hasCleanupFailed ? { error: this.#thrown.reported } : outcome;
     this.scheduler.changed.add(this);
   }
 
@@ -131,7 +213,7 @@ export class Branch {
       return;
     }
     if (this.#state === "running") {
-      if (!(this.#outcome.error instanceof Refuse)) this.promises.check(this.waits.size > 0, this.#unfinishedStep());
+      if (!(this.#outcome.error instanceof Error)) this.promises.check(this.waits.size > 0, this.#unfinishedStep());
       this.#state = "stopping";
       this.#interrupt("its branch has ended", this);
     }
@@ -152,7 +234,13 @@ export class Branch {
     void Promise.prototype.then.call(
       new Promise((resolve) => resolve(body())),
       (value) => this.return({ value }),
-      (error: unknown) => (error instanceof Refuse ? this.return({ error }) : this.scheduler.fail(error)),
+      (error: unknown) => {
+        if (error instanceof Refuse || isCancelled(error)) return this.return({ error });
+        // A `catch` may have wrapped the cancellation in an error of its own.
+        const isBug = error instanceof TypeError || error instanceof ReferenceError;
+        if (this.#thrown?.isRecognized === false && !isBug) this.return({ error: this.#thrown.reported });
+        else this.scheduler.fail(error);
+      },
     );
   }
 }
@@ -164,6 +252,8 @@ export class Scheduler {
   onLateBug: (error: unknown) => void = () => {};
   #isRunning = false;
   #bug: { error: unknown } | undefined;
+
+  constructor(readonly hasCurrentRules: () => boolean) {}
 
   /** The branch whose code is calling. It is undefined if that code must not continue. */
   branch(): Branch | undefined {

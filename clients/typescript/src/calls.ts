@@ -1,10 +1,10 @@
 // Handles of queued calls: they wait for the reply, say why there is none, and cancel.
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { IsxError, Refused, Unavailable, unknownOutcome } from "./errors.js";
-import { checkNames, pathOf } from "./requests.js";
-import type { CallResult } from "./results.js";
-import type { Service } from "./service.js";
+import { IsxError, NO_SERVICE, NotFound, Refused, Unavailable, unknownOutcome } from "./errors.js";
+import type { Answer } from "./http.js";
+import { shaped } from "./json.js";
+import { checkNames, pathOf, replyWait } from "./requests.js";
 import type { Transport } from "./transport.js";
 
 /** A parked call is noticed after one request, which waits this long. */
@@ -14,6 +14,17 @@ export const POLL_SECONDS = 1;
 interface Progress {
   cause?: string;
   parked?: boolean;
+}
+
+/** The cluster's answer about a call. */
+export interface CallState extends Progress {
+  request: string;
+  state: "replied" | "queued";
+  reply?: unknown;
+}
+
+export function decodeCall({ body }: Answer): CallState {
+  return shaped<CallState>(body, { request: "string", state: "string" });
 }
 
 /** The call has no reply yet, and may still be handled. */
@@ -40,10 +51,10 @@ export class CallHandle<Reply = unknown> {
   readonly key: string;
   readonly request: string;
   readonly #transport: Transport;
-  readonly #service: Pick<Service, "name" | "callResult">;
+  readonly #service: string;
 
   /** @internal */
-  constructor(transport: Transport, service: Pick<Service, "name" | "callResult">, key: string, request: string) {
+  constructor(transport: Transport, service: string, key: string, request: string) {
     this.#transport = transport;
     this.#service = service;
     this.key = key;
@@ -61,8 +72,8 @@ export class CallHandle<Reply = unknown> {
     try {
       return await this.#transport.call({
         method: "DELETE",
-        path: pathOf(this.#service.name, this.key, "calls", this.request),
-        entity: [this.#service.name, this.key],
+        path: pathOf(this.#service, this.key, "calls", this.request),
+        entity: [this.#service, this.key],
         isWrite: true,
         decode: ({ body }) => body?.state === "cancelled",
       });
@@ -73,25 +84,37 @@ export class CallHandle<Reply = unknown> {
   }
 
   toString(): string {
-    return `call ${this.request} of ${this.#service.name}/${this.key}`;
+    return `call ${this.request} of ${this.#service}/${this.key}`;
   }
 
   /** @internal */
-  async finish(known: (CallResult<Reply> & Progress) | null, deadline: number): Promise<Reply> {
+  async finish(known: CallState | null, deadline: number): Promise<Reply> {
     while (!known || (known.state === "queued" && !known.parked && performance.now() < deadline)) {
       const waitSeconds = Math.ceil(Math.min(POLL_SECONDS, Math.max(0, deadline - performance.now()) / 1000));
       try {
-        known = await this.#service.callResult<Reply>(this.key, this.request, { waitSeconds });
+        known = await this.#read(waitSeconds);
       } catch (error) {
         if (!(error instanceof Unavailable)) throw error;
         // This error would claim that the call has changed nothing.
         known = { request: this.request, state: "queued", cause: `its outcome cannot be read: ${error.message}` };
         await sleep(50);
       }
-      if (!known) throw unknownOutcome(new IsxError(`${String(this)} is unknown, or its reply has expired`));
     }
-    if (known.state === "replied") return known.reply;
+    if (known.state === "replied") return known.reply as Reply;
     throw new CallPending(this, known);
+  }
+
+  async #read(waitSeconds: number): Promise<CallState> {
+    const [path, entity] = [
+      pathOf(this.#service, this.key, "calls", this.request),
+      [this.#service, this.key] as [string, string],
+    ];
+    try {
+      return await this.#transport.call({ method: "GET", path, entity, decode: decodeCall, ...replyWait(waitSeconds) });
+    } catch (error) {
+      if (!(error instanceof NotFound) || error.code === NO_SERVICE) throw error;
+      throw unknownOutcome(new IsxError(`${String(this)} is unknown, or its reply has expired`));
+    }
   }
 }
 

@@ -5,10 +5,10 @@ import type { IsxError, UnknownOutcome } from "./errors.js";
 import { copy } from "./handling.js";
 import * as jobs from "./jobs.js";
 import { type JsonObject, shaped } from "./json.js";
-import type { CallOptions, ClientOptions, ReadOptions, RequestOptions, StartOptions } from "./options.js";
-import { checkNames } from "./requests.js";
+import type { CallOptions, ClientOptions, ReadOptions, RequestOptions, StartOptions, Query } from "./options.js";
+import { checkNames, conditionsOf } from "./requests.js";
 import type { Cluster, Entity, Job, RunState, RunStatus, SkippedEntity, Written } from "./results.js";
-import { RunHandle } from "./runs.js";
+import { RunHandle, statusOf } from "./runs.js";
 import { Service } from "./service.js";
 import { Settings } from "./settings.js";
 import { Transport } from "./transport.js";
@@ -82,16 +82,23 @@ export class Client {
 
   /** The handle of a run. It makes no request. */
   run<Result = unknown>(workflow: Workflow<never, Result> | string, key: string): RunHandle<Result> {
-    return new RunHandle(this.#transport, nameOf(workflow), key);
+    return new RunHandle(
+      this.#transport,
+      nameOf(workflow),
+      key,
+      typeof workflow === "object" ? workflow.declared : undefined,
+    );
   }
 
-  /** Iterates over a workflow's runs. A list by state uses an index, which lags. */
+  /** Iterates over a workflow's runs. `where` tests published fields. Both filters use indexes, which lag. */
   async *runs<Result = unknown>(
     workflow: Workflow<never, Result> | string,
     state?: RunState,
+    options: Pick<Query, "where"> = {},
   ): AsyncGenerator<RunStatus<Result>, void> {
-    const runs = this.service<RunStatus<Result>>(nameOf(workflow));
-    for await (const { key, document } of runs.list({ where: state && { state } })) yield { ...document, key };
+    checkNames(options, ["where"]);
+    const where = [...conditionsOf(options.where), ...conditionsOf(state && { state })];
+    for await (const { key, document } of this.service(nameOf(workflow)).list({ where })) yield statusOf(key, document);
   }
 
   /** Reads a job by its id. */

@@ -1,11 +1,13 @@
 // Drives the runs of workflows in a worker: it reads their journals, runs their steps, and writes their turns.
 import { setImmediate, setTimeout as sleep } from "node:timers/promises";
 
-import { Attempt, shortened, textOf } from "./attempts.js";
-import { fromProblem, NotFound, type Problem, Unavailable } from "./errors.js";
+import { Attempt, shortened } from "./attempts.js";
+import { fromProblem, NotApplied, NotFound, type Problem, Unavailable } from "./errors.js";
 import { type Attempted, type Ending, type Entry, type Execution, isEvent, Mismatch, type Step } from "./execution.js";
-import { shaped, stringify } from "./json.js";
+import { isEmpty } from "./handling.js";
+import { type JsonObject, shaped, stringify } from "./json.js";
 import { execute, type Program } from "./program.js";
+import { JournalCopy, reasonOf } from "./replay.js";
 import { MAX_ITEMS } from "./requests.js";
 import { type JournalPage, readJournal } from "./runs.js";
 import type { Transport } from "./transport.js";
@@ -16,8 +18,20 @@ const TURN_BYTES = 512 << 10;
 // While steps run, the worker looks for signals and replies after these pauses.
 const POLL_MS = { first: 50, last: 1000 };
 const WRITE_MS = 60_000;
+// The feature level at which a cluster withdraws calls, and takes the fields of a turn.
+const FIELDS_LEVEL = 4;
+// The cluster answers the same turn with these statuses again.
+const FINAL_REFUSALS = [400, 403, 409, 413, 422];
 
-type Page = JournalPage<Entry>;
+/** Only a task's page has `level`. */
+type Page = JournalPage<Entry> & { level?: number };
+
+/** A run in memory, and how far it has read its journal. */
+interface Loaded {
+  execution: Execution;
+  cursor: string;
+  copy: JournalCopy | undefined;
+}
 
 interface Receipt {
   state: "leased" | "suspended" | "closed" | "stale";
@@ -36,13 +50,15 @@ export class Drivers {
   readonly turns: Batcher<Receipt>;
   readonly attempts = new Set<Attempt>();
   /** Runs that need no replay at their next task. The least recently used is first. */
-  readonly suspended = new Map<string, { execution: Execution; cursor: string }>();
+  readonly suspended = new Map<string, Loaded>();
 
   constructor(
     readonly transport: Transport,
     private readonly programs: ReadonlyMap<string, Program>,
     readonly isStopping: () => boolean,
     readonly report: (text: string, cause?: unknown) => void,
+    /** With it, each turn is compared with a replay. */
+    readonly onDifference?: (text: string) => void,
   ) {
     this.turns = new Batcher(
       transport,
@@ -75,9 +91,11 @@ export class Drivers {
   }
 
   /** A run that is dropped needs no closing: its promises never settle, so none of its code runs again. */
-  keep(entity: string, execution: Execution, cursor: string): void {
-    this.suspended.set(entity, { execution, cursor });
-    execution.scheduler.onLateBug = (error) => this.report(`${entity} has a bug, and is parked when it wakes`, error);
+  keep(entity: string, loaded: Loaded): void {
+    this.suspended.set(entity, loaded);
+    loaded.execution.now = () => 0;
+    loaded.execution.scheduler.onLateBug = (error) =>
+      this.report(`${entity} has a bug, and is parked when it wakes`, error);
     for (const oldest of this.suspended.keys()) {
       if (this.suspended.size <= CACHED_RUNS) break;
       this.suspended.delete(oldest);
@@ -90,6 +108,9 @@ class Driver {
   readonly #finished: [Step, Attempted][] = [];
   #execution: Execution;
   #cursor: string;
+  #copy: JournalCopy | undefined;
+  #hasFields = false;
+  readonly #document: JsonObject;
   #clockOffset = 0;
   #waiting: unknown;
   #wake = (): void => {};
@@ -101,6 +122,8 @@ class Driver {
   ) {
     const cached = shared.suspended.get(task.entity);
     shared.suspended.delete(task.entity);
+    this.#copy = cached?.copy;
+    this.#document = { ...task.state };
     this.#execution = cached?.execution ?? this.#newExecution();
     this.#execution.scheduler.onLateBug = () => {};
     this.#cursor = cached?.cursor ?? "";
@@ -117,13 +140,15 @@ class Driver {
 
   async run(isOutdated: boolean): Promise<boolean | string> {
     try {
-      await this.#catchUp(shaped<Page>(this.task.messages[0].data, { entries: "array" }), isOutdated);
+      const page = shaped<Page>(this.task.messages[0].data, { entries: "array" });
+      this.#hasFields = (page.level ?? 3) >= FIELDS_LEVEL;
+      await this.#catchUp(page, isOutdated);
       return await this.#proceed();
     } catch (bug) {
       if (!(bug instanceof Bug)) throw bug;
       const { cause } = bug;
       const isMismatch = cause instanceof Mismatch;
-      const error = isMismatch ? `the code no longer matches the run: ${cause.message}` : textOf(cause);
+      const error = reasonOf(cause);
       // A worker with newer code may be able to continue.
       if (isMismatch && this.#execution.hasUnknownPatch)
         return `${error}; the journal has a patch that this code lacks`;
@@ -133,6 +158,7 @@ class Driver {
   }
 
   #newExecution(): Execution {
+    this.#copy = this.shared.onDifference && new JournalCopy();
     return execute(this.program, partsOf(this.task)[1]);
   }
 
@@ -164,6 +190,7 @@ class Driver {
     for (; ; page = await this.#read()) {
       if (page.from === 0 && this.#cursor) [this.#execution, isCached, bug] = [this.#newExecution(), false, undefined];
       this.#accept(page);
+      this.#copy?.add(page.entries);
       try {
         for (const entry of bug ? [] : page.entries) await this.#execution.replay(entry);
       } catch (cause) {
@@ -182,12 +209,16 @@ class Driver {
 
   async #proceed(): Promise<boolean> {
     const execution = this.#execution;
+    execution.now = () => this.#now();
+    [execution.postponed, execution.canWithdraw] = [Number(this.#document.postponed ?? 0), this.#hasFields];
     for (let pause = POLL_MS.first; ;) {
       const ending = await this.#advance().catch((cause: unknown) => Promise.reject(new Bug("", { cause })));
       this.#reportIgnored();
       if (ending || execution.output.length > 0) {
+        if (ending?.then !== "park") await this.#compareWithReplay();
         const state = await this.#write(ending ?? { then: "continue" });
-        if (state === "suspended") this.shared.keep(this.task.entity, execution, this.#cursor);
+        if (state === "suspended")
+          this.shared.keep(this.task.entity, { execution, cursor: this.#cursor, copy: this.#copy });
         if (state !== "leased") return true;
       }
       this.#startSteps();
@@ -199,12 +230,19 @@ class Driver {
         continue;
       }
       pause = Math.min(2 * pause, POLL_MS.last);
-      if (execution.describe() !== this.#waiting) {
+      if (execution.describe() !== this.#waiting || !isEmpty(this.#newFields())) {
         if ((await this.#write({ then: "continue" })) !== "leased") return true;
       } else {
         await this.#poll();
       }
     }
+  }
+
+  async #compareWithReplay(): Promise<void> {
+    const difference = await this.#copy?.difference(this.#execution, execute(this.program, partsOf(this.task)[1]));
+    if (!difference) return;
+    this.shared.onDifference?.(`${this.task.entity}: ${difference}`);
+    throw new Bug("", { cause: `the function is not deterministic: ${difference}` });
   }
 
   async #poll(): Promise<void> {
@@ -224,11 +262,12 @@ class Driver {
 
   /** Gives the function all news. Returns how the turn ends, or nothing if the run has steps to run. */
   async #advance(): Promise<Ending | undefined> {
-    const execution = this.#execution;
-    await execution.proceed(this.#now());
+    // One time for all, so that a wait does not end in the turn that begins it.
+    const [execution, now] = [this.#execution, this.#now()];
+    await execution.proceed(now);
     for (const [step, attempted] of this.#finished.splice(0)) {
       this.#attempts.delete(step);
-      const reason = await execution.finish(step, this.#now(), attempted);
+      const reason = await execution.finish(step, now, attempted);
       if (reason) return this.#park(reason);
     }
     for (;;) {
@@ -236,7 +275,7 @@ class Driver {
         (step) => step.isCancelled && !this.#attempts.has(step),
       );
       if (unstarted.length === 0) break;
-      for (const step of unstarted) await execution.finish(step, this.#now(), { error: "", isFinal: true });
+      for (const step of unstarted) await execution.finish(step, now, { error: "", isFinal: true });
     }
     return (
       execution.ending ?? (execution.runnable.size > 0 ? undefined : { then: "suspend", until: execution.deadline })
@@ -273,20 +312,50 @@ class Driver {
     }
   }
 
-  /** Writes all new entries, in several turns if they are many. Returns the state of the last receipt. */
+  #newFields(): JsonObject {
+    const isNew = ([name, value]: [string, unknown]) => stringify(this.#document[name] ?? null) !== stringify(value);
+    return Object.fromEntries(Object.entries(this.#execution.published).filter(isNew));
+  }
+
+  /** Like `#writeTurns`. If the cluster refuses a turn for good, it parks the run with the reason. */
   async #write(ending: Ending, description = this.#execution.describe()): Promise<Receipt["state"]> {
+    const { output } = this.#execution;
+    try {
+      return await this.#writeTurns(ending, description);
+    } catch (error) {
+      if (!(error instanceof NotApplied && FINAL_REFUSALS.includes(error.status ?? 0))) throw error;
+      const park = this.#park(`the cluster has refused a turn: ${error.message}`);
+      // The results of steps are kept if they can be, so that those steps do not run again.
+      const end = output.findIndex((entry) => !/^{"kind":"(step|retry|time|patch)"/.test(entry));
+      output.splice(end < 0 ? output.length : end);
+      Object.assign(this.#document, this.#execution.published);
+      return this.#writeTurns(park, "").catch((cause: unknown) => {
+        if (!(cause instanceof NotApplied)) throw cause;
+        output.length = 0;
+        return this.#writeTurns(park, "");
+      });
+    }
+  }
+
+  /** Writes all new entries, in several turns if they are many. Returns the state of the last receipt. */
+  async #writeTurns(ending: Ending, description: string): Promise<Receipt["state"]> {
     const { output } = this.#execution;
     const waiting = shortened((this.#waiting = description));
     const last = { ...ending, error: ending.error && shortened(ending.error) };
     for (;;) {
       let bytes = 0;
       const end = output.findIndex((entry, at) => (bytes += Buffer.byteLength(entry)) > TURN_BYTES || at === MAX_ITEMS);
-      const entries = output.splice(0, end < 0 ? Infinity : Math.max(1, end));
+      const entries = output.slice(0, end < 0 ? Infinity : Math.max(1, end));
       // An earlier turn's receipt may have brought events that the function must see first.
       const isOutdated = ["suspend", "restart"].includes(last.then) && this.#execution.hasEvents;
-      const members = output.length === 0 && !isOutdated ? last : { then: "continue" };
+      const members: JsonObject = output.length === entries.length && !isOutdated ? { ...last } : { then: "continue" };
+      const report = { fields: this.#newFields(), untaken: this.#execution.untaken(members.then === "restart") };
+      for (const [name, part] of Object.entries(report)) if (this.#hasFields && !isEmpty(part)) members[name] = part;
       const head = stringify({ entity: this.task.entity, after: this.#cursor, waiting, ...members }).slice(0, -1);
       const { state, events } = await this.#send(`${head},"entries":[${entries.join()}]}`);
+      Object.assign(this.#document, report.fields);
+      output.splice(0, entries.length);
+      this.#copy?.entries.push(...entries);
       if (state === "stale") throw new Stale();
       if (state === "closed" || (state === "suspended" && !events)) return "closed";
       if (events) this.#addEvents(events);
@@ -324,7 +393,9 @@ class Driver {
 
   #addEvents(page: Page): void {
     this.#accept(page);
-    for (const entry of page.entries) if (isEvent(entry)) this.#execution.addEvent(entry);
+    const events = page.entries.filter(isEvent);
+    this.#copy?.add(events);
+    for (const event of events) this.#execution.addEvent(event);
   }
 }
 

@@ -3,6 +3,7 @@ import type { HandlerCall } from "./commit.js";
 import { changed, declaredPart, Origins } from "./documents.js";
 import { copy, type HandlerEntity, type HandlerFunction, isObject, Refuse } from "./handling.js";
 import { type Json, type JsonObject, stringify } from "./json.js";
+import { checkCount } from "./requests.js";
 import {
   checkNoTransform,
   type FieldType,
@@ -19,6 +20,8 @@ export interface HandlerSettings<Input = JsonObject, Data = Input, Reply = unkno
   params?: Schema<Input, Data>;
   reply?: Schema<Reply, unknown>;
   create?: boolean;
+  /** The number of entities for which one worker runs it at once. The default is the worker's. */
+  concurrency?: number;
 }
 
 /** Call it with a key and data to make a message for `invoke`, `call` or `send`. */
@@ -35,6 +38,8 @@ export class EntityType<D = JsonObject> {
   readonly name: string;
   /** @internal */
   readonly functions = new Map<string, HandlerFunction>();
+  /** @internal */
+  readonly concurrency = new Map<string, number | undefined>();
   readonly #schema: Schema<unknown, D>;
   readonly #type: FieldType;
   readonly #settings: JsonObject;
@@ -65,7 +70,9 @@ export class EntityType<D = JsonObject> {
       throw new TypeError("handler takes a name, settings and a function");
     }
     if (this.#handlers.has(name)) throw new TypeError(`${place} already has a function`);
-    const { params, reply, ...table } = settings as HandlerSettings<Input, Data, Declared>;
+    const { params, reply, concurrency, ...table } = settings as HandlerSettings<Input, Data, Declared>;
+    if (concurrency !== undefined) checkCount("concurrency", concurrency, 1000);
+    this.concurrency.set(name, concurrency);
     // The cluster makes the data of a handler for its own events, and that has no declaration.
     if (!Object.keys(table).some((setting) => setting.startsWith("on_"))) {
       const data = params && typeOf(params, place);
@@ -117,19 +124,35 @@ export class EntityType<D = JsonObject> {
     };
     Object.defineProperty(entity, "state", { get, set: (assigned: D) => (state = assigned) });
     const reply = await handle(entity as HandlerEntity<D>);
+    entity.checkDelete();
     let value: unknown;
     if (state !== given || (given && stringify(given) !== stringify(before))) {
       value = copy(state ?? null);
       if (entity.exists)
         value = origins.follow(state, changed(stored, before ?? declaredPart(stored, this.#type), value), value);
-      if (!entity.deleted)
-        await this.#parse(value, `the new state of ${this.name}/${entity.key} does not fit its type`);
+      if (!entity.deleted) {
+        const what = `the new state of ${this.name}/${entity.key}`;
+        checkSame(copy(state), copy(await this.#parse(value, `${what} does not fit its type`)), what);
+      }
     } else {
       // Items that look equal to this schema may have changed places.
       value = origins.follow(given, stored, before);
     }
     Object.defineProperty(entity, "state", { value, writable: true });
     return reply;
+  }
+}
+
+/** A schema that converts values would convert the stored state again for each message. It may add defaults. */
+function checkSame(stored: unknown, parsed: unknown, what: string, path = ""): void {
+  const isList = Array.isArray(stored) && Array.isArray(parsed) && stored.length === parsed.length;
+  if (isList || (isObject(stored) && isObject(parsed))) {
+    for (const [name, member] of Object.entries(parsed)) {
+      if (Object.hasOwn(stored, name)) checkSame((stored as JsonObject)[name], member, what, `${path}.${name}`);
+    }
+  } else if (stringify(stored) !== stringify(parsed)) {
+    const [one, other] = [stored, parsed].map((value) => stringify(value).slice(0, 40));
+    throw new Misfit(`${what} would not arrive as it is: ${path.slice(1)} is ${one}, and would become ${other}`);
   }
 }
 

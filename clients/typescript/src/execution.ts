@@ -1,14 +1,21 @@
 // One run of a workflow in a worker's memory. It replays a journal and produces the next entries, without I/O.
 //
 // docs/build/worker-protocol.md describes the entries. The function's state depends only on them and on their order.
-import { Branch, Scheduler, type Wait } from "./branches.js";
+import type { Arguments } from "./arguments.js";
+import { Branch, type Context, Scheduler, type Wait } from "./branches.js";
 import { type Integer, type JsonObject, parse, stringify, stringifyRecord } from "./json.js";
 import type { StepOptions } from "./options.js";
+import type { RecordedError } from "./outcomes.js";
 import type { Reservation } from "./results.js";
 import type { Parsed } from "./schemas.js";
+import { SignalQueue } from "./signals.js";
 
 const EVENTS = new Set(["start", "signal", "cancel", "reply", "reservation"]);
 const VALUE_BYTES_MAX = 256 << 10;
+// A signal that is this late is still in time, unless the timeout is recorded. The cluster has the same bound.
+const GRACE_MS = 1000;
+// The patch from which on a journal follows the rules of this release, where those of 0.3.0 differ.
+const RULES = "isx.0.4";
 const KIND_LABELS: Record<string, string> = { wait: "signal", begin: "step", retry: "step", time: "the end of a wait" };
 
 export interface Entry {
@@ -26,6 +33,13 @@ export interface Entry {
   input?: unknown;
   reason?: string;
   pending?: boolean;
+  args?: string;
+  postponed?: number;
+  signals?: string[];
+  causes?: RecordedError[];
+  retried?: boolean;
+  /** Only in the outcome of a wait: the signal's value before it was parsed. */
+  json?: unknown;
 }
 
 /** How a turn ends. */
@@ -40,7 +54,16 @@ export interface Operation {
   kind: string;
   name?: string;
   to?: string;
+  /** The further members of the entry that begins it. */
+  members?: JsonObject;
+  arguments?: Arguments;
+  /** Its time limit in milliseconds, which counts from the moment at which it is recorded. */
+  duration?: number;
   until?: number;
+  /** The part of the run's postponement that `until` includes. It is absent if a restore does not move `until`. */
+  postponed?: number;
+  /** Why the run no longer wants this call. */
+  withdrawal?: string;
   wait?: Wait;
   /** The entry that has ended it. It is absent after a timeout. */
   outcome?: Partial<Entry>;
@@ -55,20 +78,31 @@ export interface Step extends Operation {
   name: string;
   key: string;
   run: () => unknown;
-  retry: Required<Omit<StepOptions, "name">>;
+  context: Context;
+  /** Without `canFail`, the last attempt parks the run unless it is refused. */
+  retry: Required<Omit<StepOptions, "name">> & { canFail: boolean };
   failures: number;
   error?: string;
   isCancelled?: boolean;
 }
 
 /** How an attempt has ended. After `isFinal`, no further one can help. */
-export type Attempted = { value: unknown; error?: undefined } | { error: string; isFinal: boolean };
+export type Attempted =
+  { value: unknown; error?: undefined } | { error: string; isFinal: boolean; causes?: RecordedError[] };
 
 /** The function does not do what its journal has recorded. */
 export class Mismatch extends Error {}
 
 export class Execution {
-  readonly scheduler = new Scheduler();
+  readonly scheduler = new Scheduler(() => (this.isLive || this.#patches.has(RULES)) && this.#takePatch(RULES));
+  readonly signals = new SignalQueue((name, text) => this.isLive && this.ignored.push({ name, text }));
+  readonly published: JsonObject = {};
+  /** The cluster's time. */
+  now = (): number => 0;
+  /** The sum of the outages that restores have bridged for this run, in milliseconds. */
+  postponed = 0;
+  canWithdraw = false;
+  isLive = false;
   run = "";
   /** Milliseconds since 1970, as of the last entry. */
   clock = 0;
@@ -84,17 +118,19 @@ export class Execution {
   cancellation: string | undefined;
   #root: Branch | undefined;
   #ending: Ending | undefined;
-  #isLive = false;
+  #appliedPostponement = 0;
   #seen = 0;
   readonly #events: Entry[] = [];
   readonly #pending = new Map<string, Operation>();
-  readonly #signals = new Map<string, unknown[]>();
-  readonly #listeners = new Set<Operation>();
+  /** The calls whose withdrawal the journal lacks. */
+  readonly #withdrawals = new Map<string, Operation>();
+  /** The patches that were false. */
+  readonly #declined = new Set<string>();
   readonly #settling = new Map<number, Operation[]>();
   /** Sorted by `until`, and then by age. */
   readonly #deadlines: Operation[] = [];
   /** What the function has begun in a replay, and the journal has yet to confirm. */
-  readonly #unmatched: [Operation, JsonObject][] = [];
+  readonly #unmatched: Operation[] = [];
   /** The journal's markers, and whether the function has asked for each. */
   readonly #patches = new Map<string, boolean>();
   /** The state before the current delivery. */
@@ -112,13 +148,26 @@ export class Execution {
     return this.#events.length > 0;
   }
 
+  get openIds(): string[] {
+    return [...this.#pending.keys()];
+  }
+
+  /** How many signals of each name the function has not taken. A restart takes all but the skipped ones along. */
+  untaken(isRestart: boolean): JsonObject {
+    const counts = new Map(this.signals.skipped);
+    const add = (name = "", count = 1): unknown => isRestart || counts.set(name, (counts.get(name) ?? 0) + count);
+    for (const [name, values] of this.signals.kept) add(name, values.length);
+    for (const { kind, name } of this.#events) if (kind === "signal") add(name);
+    return Object.fromEntries(counts);
+  }
+
   get deadline(): number | undefined {
     return this.#deadlines[0]?.until;
   }
 
   get ending(): Ending | undefined {
     if (this.#ending?.then !== "restart") return this.#ending;
-    const signals = [...this.#signals].flatMap(([name, values]) => values.map((value) => ({ name, value })));
+    const signals = [...this.signals.kept].flatMap(([name, values]) => values.map((value) => ({ name, value })));
     return { ...this.#ending, signals };
   }
 
@@ -129,14 +178,16 @@ export class Execution {
   /** Takes the journal's next entry. */
   async replay(entry: Entry): Promise<void> {
     if (isEvent(entry)) return this.addEvent(entry);
-    this.#isLive = false;
+    this.isLive = false;
     while (this.#seen < (entry.seen ?? 0) && this.hasEvents) await this.#deliverEvent();
     if (this.#seen !== entry.seen) {
       throw new Mismatch(`${labelOf(entry)} follows ${entry.seen} events, and the run has had ${this.#seen}`);
     }
-    if (entry.kind === "patch") this.#patches.set(entry.name ?? "", false);
+    if (entry.kind === "patch") this.#patches.set(entry.name ?? "", entry.name === RULES);
+    else if (entry.kind === "withdraw") this.#withdrawals.delete(entry.id ?? "");
     else if (!["time", "step", "retry"].includes(entry.kind)) this.#match(entry);
-    else if (this.#unmatched[0]) throw this.#mismatch(entry, this.#unmatched[0][0]);
+    // The entries of a failure that was retried precede what the function has begun in its place.
+    else if (this.#unmatched[0] && !entry.retried) throw this.#mismatch(entry, this.#unmatched[0]);
     else await this.#deliver(entry);
   }
 
@@ -147,13 +198,22 @@ export class Execution {
   /** Goes beyond the journal's end: delivers the new events, and ends the waits that are over. */
   async proceed(now: number): Promise<void> {
     this.scheduler.throwIfFailed();
-    this.#isLive = true;
-    for (const [operation, members] of this.#unmatched.splice(0)) this.record(operation, members);
+    this.isLive = true;
+    for (const operation of this.#unmatched.splice(0)) this.record(operation);
+    this.#mark();
+    this.#writeWithdrawals();
     while (this.hasEvents) {
       this.#mark();
       await this.#deliverEvent();
     }
-    if ((this.deadline ?? Infinity) <= now) await this.#writeAndDeliver({ kind: "time" }, now);
+    const { deadline = Infinity, postponed } = this;
+    if (this.#appliedPostponement < postponed) await this.#writeAndDeliver({ kind: "time", postponed }, now);
+    else if (deadline <= now) {
+      // With these members, the cluster takes the turn only if no such signal has arrived in time.
+      const canYield = this.signals.listeners.size > 0 && this.output.length + this.runnable.size === 0;
+      const guard = canYield ? { until: deadline, signals: this.signals.awaitedNames } : {};
+      await this.#writeAndDeliver({ kind: "time", ...guard }, now);
+    }
   }
 
   /** Records an attempt. Returns why the run must be parked, if it must. */
@@ -169,11 +229,12 @@ export class Execution {
       }
     } else if (step.isCancelled) entry.cancelled = true;
     else {
-      const { attempts, backoffSeconds, maxBackoffSeconds, park } = step.retry;
+      const { attempts, backoffSeconds, maxBackoffSeconds, park, canFail } = step.retry;
       const failures = (step.failures % attempts) + 1;
       const isLast = attempted.isFinal || failures === attempts;
       entry.error = attempted.error;
-      if (!isLast || park) {
+      if (isLast && !park && (canFail || attempted.isFinal)) entry.causes = attempted.causes;
+      else {
         const doubled = backoffSeconds * 2 ** Math.min(failures - 1, 40);
         const seconds = isLast ? 0 : Math.min(doubled, Math.max(backoffSeconds, maxBackoffSeconds));
         Object.assign(entry, { kind: "retry", until: now + Math.ceil(1000 * seconds) });
@@ -204,36 +265,56 @@ export class Execution {
   open(operation: Operation): void {
     this.#pending.set(operation.id, operation);
     if (isStep(operation)) this.runnable.set(operation.id, operation);
-    if (operation.kind === "wait") this.#listeners.add(operation);
+  }
+
+  isOpen(operation: Operation): boolean {
+    return this.#pending.get(operation.id) === operation;
   }
 
   /** Journals the beginning of an operation. A replay takes its deadline from the journal. */
-  record(operation: Operation, members: JsonObject): void {
-    if (!this.#isLive) return void this.#unmatched.push([operation, members]);
-    this.#write({ ...identityOf(operation), ...members });
-    this.#arm(operation, members.until as number | undefined);
+  record(operation: Operation): void {
+    if (!this.isLive) return void this.#unmatched.push(operation);
+    const entry: Partial<Entry> = {
+      ...identityOf(operation),
+      args: operation.arguments?.fingerprint,
+      ...operation.members,
+    };
+    if (operation.duration !== undefined) {
+      [entry.until, entry.postponed] = [Math.max(this.clock, this.now()) + operation.duration, this.postponed];
+    }
+    this.#write(entry);
+    this.#arm(operation, entry);
   }
 
   resolve(operation: Operation, outcome?: Partial<Entry>): void {
     this.#pending.delete(operation.id);
-    this.#listeners.delete(operation);
+    this.#withdrawals.delete(operation.id);
+    this.signals.listeners.delete(operation);
     this.#disarm(operation);
     operation.outcome = outcome;
     operation.wait?.resume();
   }
 
-  /** Removes the oldest kept signal that fits this wait, and the older ones of its name. */
-  takeSignal(operation: Operation & { name: string }): Partial<Entry> | undefined {
-    for (let values; (values = this.#signals.get(operation.name));) {
-      if (values.length === 1) this.#signals.delete(operation.name);
-      const outcome = this.#offer(operation, values.shift());
-      if (outcome) return outcome;
-    }
+  receiveSignal(name: string, value: unknown, isOldest = false): void {
+    const taken = this.signals.receive(name, value, isOldest);
+    if (taken) this.resolve(...taken);
   }
 
+  /** Asks the receiver to refuse the call. The call still ends with an answer, which may be its reply. */
+  withdraw(call: Operation, reason: string): void {
+    if (call.withdrawal === undefined) this.#withdrawals.set(call.id, call);
+    call.withdrawal ??= reason;
+  }
+
+  /** A run that has taken the old path at one place takes it at all places. */
   patched(name: string): boolean {
+    if (this.#patches.has(name) || (this.isLive && !this.#declined.has(name))) return this.#takePatch(name);
+    this.#declined.add(name);
+    return false;
+  }
+
+  #takePatch(name: string): boolean {
     if (!this.#patches.has(name)) {
-      if (!this.#isLive) return false;
       // The marker precedes the entry that led here, so a replay needs no look-ahead.
       const { index, at, seen } = this.#marker;
       this.output.splice(index, 0, stringify({ kind: "patch", name, at, seen }));
@@ -241,6 +322,13 @@ export class Execution {
     }
     this.#patches.set(name, true);
     return true;
+  }
+
+  #writeWithdrawals(): void {
+    if (this.#withdrawals.size === 0 || !this.isLive || !this.canWithdraw || !this.scheduler.hasCurrentRules()) return;
+    for (const { id, to, withdrawal } of this.#withdrawals.values())
+      this.#write({ kind: "withdraw", id, to, reason: withdrawal });
+    this.#withdrawals.clear();
   }
 
   #write(entry: object): void {
@@ -267,18 +355,44 @@ export class Execution {
     this.#kept = this.output.length;
     try {
       this.clock = Math.max(this.clock, entry.at);
-      for (let first; (first = this.#deadlines[0]) && (first.until ?? 0) <= this.clock;) {
-        this.#disarm(first);
-        if (isStep(first)) this.runnable.set(first.id, first);
-        else this.resolve(first);
-        await this.scheduler.run();
-      }
+      this.#postpone(entry.postponed ?? 0);
+      const isFirst = this.#isJustInTime(entry);
+      if (!isFirst) await this.#expire(entry);
       this.#apply(entry);
       await this.scheduler.run();
+      if (isFirst) await this.#expire(entry);
+      this.#writeWithdrawals();
     } catch (error) {
       // What the function began before its bug may not be what the mended one begins.
       this.output.length = this.#kept;
       throw error;
+    }
+  }
+
+  #isJustInTime({ kind, name = "", at }: Entry): boolean {
+    const lateness = at - (this.deadline ?? Infinity);
+    if (kind !== "signal" || lateness < 0 || lateness > GRACE_MS) return false;
+    return this.signals.awaitedNames.includes(name) && this.scheduler.hasCurrentRules();
+  }
+
+  #postpone(total: number): void {
+    if (total <= this.#appliedPostponement) return;
+    this.#appliedPostponement = total;
+    for (const operation of this.#pending.values()) {
+      const { until, postponed = total } = operation;
+      if (until !== undefined && postponed < total)
+        this.#arm(operation, { until: until + total - postponed, postponed: total });
+    }
+  }
+
+  async #expire(cause: Entry): Promise<void> {
+    for (let first; (first = this.#deadlines[0]) && (first.until ?? 0) <= this.clock;) {
+      this.#disarm(first);
+      if (isStep(first)) this.runnable.set(first.id, first);
+      else if (first.kind === "call") this.withdraw(first, "its deadline has passed");
+      else if (first.kind === "wait" && first.duration && cause.retried) this.record(first);
+      else this.resolve(first);
+      await this.scheduler.run();
     }
   }
 
@@ -292,12 +406,12 @@ export class Execution {
         return;
       }
       case "signal":
-        return this.#signal(entry);
+        return this.receiveSignal(entry.name ?? "", entry.value);
       case "cancel":
         this.cancellation = entry.reason ?? "";
         return this.#root?.cancel(this.cancellation);
       case "reply":
-        return operation && this.resolve(operation, entry);
+        return operation && this.#answer(operation, entry);
       case "reservation":
         return this.#settle(entry, operation);
       case "step":
@@ -306,34 +420,23 @@ export class Execution {
     }
   }
 
-  #signal(entry: Entry): void {
-    const { name = "", value } = entry;
-    for (const listener of this.#listeners) {
-      if (listener.name !== name) continue;
-      const outcome = this.#offer(listener, value);
-      return outcome && this.resolve(listener, outcome);
-    }
-    const values = this.#signals.get(name);
-    if (values) values.push(value);
-    else this.#signals.set(name, [value]);
-  }
-
-  /** Returns the outcome of the wait, or nothing if it skips the signal. */
-  #offer(operation: Operation, value: unknown): Partial<Entry> | undefined {
-    const result = operation.parse?.(value) ?? { value };
-    if (result.misfit === undefined) return result;
-    operation.ignored = `ignored one that does not fit: ${result.misfit.slice(0, 200)}`;
-    if (this.#isLive) this.ignored.push({ name: operation.name ?? "", text: operation.ignored });
+  #answer(operation: Operation, entry: Entry): void {
+    const isRepeatable = ["call", "child"].includes(operation.kind) && operation.wait?.cancellation === undefined;
+    if (!entry.retried || entry.error === undefined || !isRepeatable) return this.resolve(operation, entry);
+    this.#disarm(operation);
+    this.#withdrawals.delete(operation.id);
+    operation.withdrawal = undefined;
+    this.record(operation);
   }
 
   #endAttempt(entry: Entry, operation: Operation | undefined): void {
     const step = this.runnable.get(entry.id ?? "");
     if (!step || step.name !== entry.name) throw this.#mismatch(entry, operation);
-    this.runnable.delete(step.id);
-    if (entry.kind === "step") return this.resolve(step, entry);
-    step.failures++;
-    step.error = entry.error;
-    this.#arm(step, entry.until);
+    const isRetried = entry.kind === "step" && entry.retried && !("value" in entry) && !step.isCancelled;
+    if (!isRetried) this.runnable.delete(step.id);
+    if (entry.kind === "step" && !isRetried) return this.resolve(step, entry);
+    if (entry.error !== undefined) [step.failures, step.error] = [step.failures + 1, entry.error];
+    this.#arm(step, entry);
   }
 
   /** An event with an id starts an operation's wait for its holder. The first that is not pending ends it. */
@@ -351,11 +454,14 @@ export class Execution {
   }
 
   #match(entry: Entry): void {
-    const [operation] = this.#unmatched.shift() ?? [];
+    const operation = this.#unmatched.shift();
     if (!operation) throw this.#mismatch(entry, this.#pending.get(entry.id ?? ""));
     const [members, begun] = [["id", "kind", "name", "to"] as const, identityOf(operation)];
     if (members.some((member) => entry[member] !== begun[member])) throw this.#mismatch(entry, operation);
-    this.#arm(operation, entry.until);
+    const place = operation.arguments?.difference(entry.args);
+    if (place !== undefined)
+      throw new Mismatch(`the journal has ${labelOf(entry)} with another value of argument ${place}`.trimEnd());
+    this.#arm(operation, entry);
   }
 
   #mismatch(entry: Entry, found: Operation | undefined): Mismatch {
@@ -363,9 +469,10 @@ export class Execution {
     return new Mismatch(`the journal has ${labelOf(entry)}, but the code has ${found ? labelOf(found) : "ended"}`);
   }
 
-  #arm(operation: Operation, until: number | undefined): void {
+  #arm(operation: Operation, { until, postponed }: Partial<Entry>): void {
     if (until === undefined || !this.#pending.has(operation.id)) return;
-    operation.until = until;
+    this.#disarm(operation);
+    [operation.until, operation.postponed] = [until, postponed];
     const before = this.#deadlines.findLastIndex((other) => (other.until ?? 0) <= until);
     this.#deadlines.splice(before + 1, 0, operation);
   }
@@ -395,7 +502,7 @@ function isStep(operation: Operation): operation is Step {
 }
 
 /** The members of the entry that begins an operation. An entry of the kind `step` ends a step. */
-function identityOf({ kind, id, name, to }: Operation): Operation {
+function identityOf({ kind, id, name, to }: Operation): Partial<Entry> {
   return { kind: kind === "step" ? "begin" : kind, id, name, to };
 }
 

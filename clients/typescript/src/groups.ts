@@ -1,16 +1,19 @@
 // The branches of one `all`, `race`, `map` or `shield`.
-import { Branch, type Outcome, Restart, Wait } from "./branches.js";
-import type { Refuse } from "./handling.js";
-import { Cancelled } from "./outcomes.js";
+import { Branch, type Context, Deeds, type Outcome, Restart, Wait } from "./branches.js";
+import { isCancelled } from "./cancellations.js";
+import { TimedOut } from "./outcomes.js";
 import { never } from "./promises.js";
 
 /** The first failure cancels the other branches. In a race, so does the first result. */
 export class Group<T = unknown> {
   readonly running = new Set<Branch>();
   readonly results = new Map<number, T>();
-  error: Refuse | Restart | undefined;
+  error: Outcome["error"];
   isDecided = false;
+
   #wait: Wait | undefined;
+  /** Those of the winner of a race, if it has only waited. */
+  #idleWinner: Deeds | undefined;
 
   constructor(
     readonly parent: Branch,
@@ -18,9 +21,10 @@ export class Group<T = unknown> {
     private readonly id = parent.nextId(),
   ) {}
 
-  spawn(index: number, body: () => unknown): Branch {
+  spawn(index: number, body: () => unknown, context?: Context): Branch {
     const onEnd = (outcome: Outcome): void => this.#ended(index, branch, outcome);
-    const branch = new Branch(this.parent.scheduler, `${this.id}.${index}.`, this.parent, body, onEnd);
+    const branch = new Branch(this.parent.scheduler, `${this.id}.${index}.`, this.parent, body, onEnd, context);
+    if (this.isRace) branch.races = [...branch.races, new Deeds()];
     this.running.add(branch);
     return branch;
   }
@@ -37,7 +41,7 @@ export class Group<T = unknown> {
       this.parent.return({ error: this.error });
       await never();
     }
-    if (this.error instanceof Cancelled) this.parent.cancellation = undefined;
+    if (isCancelled(this.error)) this.parent.throwCancellation(this.error);
     if (this.error) throw this.error;
   }
 
@@ -55,22 +59,42 @@ export class Group<T = unknown> {
     this.running.delete(branch);
     if (!this.isDecided) {
       if (!outcome.error) this.results.set(index, outcome.value as T);
-      if (outcome.error || this.isRace) {
-        this.error = outcome.error;
-        this.isDecided = true;
-        for (const other of this.running) other.cancel("another branch has ended first", branch);
-      }
+      if (outcome.error || this.isRace) this.#decide(branch, outcome);
+    } else if (this.#idleWinner && !outcome.error && hasTakenEffect(branch)) {
+      for (const putBack of this.#idleWinner.putBack.reverse()) putBack();
+      this.results.clear();
+      this.results.set(index, outcome.value as T);
+      this.error = this.#idleWinner = undefined;
     }
     this.#wait?.resume();
     this.#wait = undefined;
   }
+
+  #decide(first: Branch, { error }: Outcome): void {
+    [this.error, this.isDecided] = [error, true];
+    const [deeds, hasWaited] = [first.races.at(-1), !error || error instanceof TimedOut || isCancelled(error)];
+    if (this.isRace && hasWaited && !deeds?.hasActed) this.#idleWinner = deeds;
+    for (const other of this.running) {
+      if (this.isRace) other.withdrawCalls(first);
+      other.cancel("another branch has ended first", first);
+    }
+  }
 }
 
-export async function shielded<T>(parent: Branch, body: () => unknown, compensationId?: string): Promise<T> {
-  const group = new Group<T>(parent, false, compensationId);
-  const branch = group.spawn(0, body);
+/** Whether a loser's cancellation came too late. The race must then not report that it has only waited. */
+function hasTakenEffect(loser: Branch): boolean {
+  return !loser.hasSeenCancellation && loser.races.at(-1)?.hasEffect === true && loser.scheduler.hasCurrentRules();
+}
+
+export async function shielded<T>(
+  parent: Branch,
+  body: () => unknown,
+  compensation?: { id: string; context: Context },
+): Promise<T> {
+  const group = new Group<T>(parent, false, compensation?.id);
+  const branch = group.spawn(0, body, compensation?.context);
   branch.isShielded = true;
-  branch.isCompensation ||= compensationId !== undefined;
+  branch.isCompensation ||= compensation !== undefined;
   await group.wait();
   if (group.error instanceof Restart) parent.throwIfCancelled();
   await group.join();

@@ -25,6 +25,7 @@ export class HandlerEntity<D = JsonObject> extends Effects {
   state: D;
   readonly #given: D;
   #isDeleted = false;
+  #lastState: [unknown, string] | undefined;
 
   constructor(name: string, state: D | null = null) {
     super();
@@ -51,7 +52,24 @@ export class HandlerEntity<D = JsonObject> extends Effects {
 
   /** Deletes the entity and cancels its timers. */
   delete(): void {
-    this.#isDeleted = true;
+    [this.#isDeleted, this.#lastState] = [true, this.#stateMark()];
+  }
+
+  /** @internal */
+  checkDelete(): void {
+    const now = this.#lastState && this.#stateMark();
+    if (now?.some((part, at) => part !== this.#lastState?.[at])) {
+      throw new Error("the handler changes the state after delete(), so that change would be lost");
+    }
+    this.#lastState = undefined;
+  }
+
+  #stateMark(): [unknown, string] {
+    try {
+      return [this.state, stringify(this.state)];
+    } catch {
+      return [undefined, ""];
+    }
   }
 
   /** The data may be a part of `state`, which the handler can still change. */
@@ -61,6 +79,7 @@ export class HandlerEntity<D = JsonObject> extends Effects {
 
   /** @internal The arguments are parsed JSON, which the handler cannot reach. */
   commit(before: JsonObject | null, after: unknown, defaults: JsonObject = {}): JsonObject {
+    this.checkDelete();
     if (this.#isDeleted) return before ? { ...this.body, delete: true } : this.body;
     if (!isObject(after)) throw new TypeError("state must be an object");
     if (!before) {

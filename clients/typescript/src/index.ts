@@ -1,6 +1,7 @@
-export { App, type ApplyOptions, type WorkflowOptions } from "./app.js";
+export { App, type ApplyOptions, type AppWorkerOptions, type WorkflowOptions } from "./app.js";
 export { currentStep, type StepContext } from "./attempts.js";
 export { CallHandle, CallPending } from "./calls.js";
+export { Cancelled } from "./cancellations.js";
 export { Client } from "./client.js";
 export {
   call,
@@ -32,11 +33,11 @@ export {
   UnknownOutcome,
 } from "./errors.js";
 export { FakeEntity, fakeMessage } from "./fake.js";
-export type { Flow } from "./flow.js";
+export type { Flow, FlowCallOptions } from "./flow.js";
 export { HandlerEntity, type HandlerFunction, Refuse } from "./handling.js";
-export { Decimal, type Integer, type Json, type JsonObject, type Numeric, parse, stringify } from "./json.js";
+export { add, Decimal, type Integer, type Json, type JsonObject, type Numeric, parse, stringify } from "./json.js";
 export type * from "./options.js";
-export { CallFailed, Cancelled, StepFailed, TimedOut } from "./outcomes.js";
+export { CallFailed, StepFailed, TimedOut } from "./outcomes.js";
 export type * from "./results.js";
 export { RunCancelled, RunError, RunFailed, RunHandle, RunPending } from "./runs.js";
 export type { Schema } from "./schemas.js";

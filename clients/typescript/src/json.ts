@@ -41,7 +41,7 @@ const MAY_ROUND = /\d[\d.]{15}|\d[eE]/;
 const MARK = randomUUID();
 const MARKED = new RegExp(`"${MARK}([^"]*)"`, "g");
 
-/** A number as text, for values that a `number` would round. Give `text` to a decimal library for arithmetic. */
+/** A number as text, for values that a `number` would round. `add` takes it, and a decimal library takes `text`. */
 export class Decimal {
   constructor(readonly text: string) {
     if (!NUMBER.test(text)) throw new RangeError(`${JSON.stringify(text)} is not a JSON number`);
@@ -73,7 +73,7 @@ export function stringify(value: unknown): string {
 }
 
 /**
- * Like `stringify`, but it also throws for what the cluster rejects, and for built-in objects that JSON cannot hold.
+ * Like `stringify`, but it also throws for what the cluster rejects.
  *
  * Undefined is null, also in a list. A `map` over sleeps or sends returns such a list.
  */
@@ -88,10 +88,6 @@ export function stringifyRecord(value: unknown): string {
     const depth = (depths.get(this) ?? 0) + 1;
     if (depth > DEPTH_MAX) throw new RangeError(`the value is nested more than ${DEPTH_MAX} levels deep`);
     depths.set(encoded, depth);
-    const type = Object.prototype.toString.call(encoded).slice(8, -1);
-    if (type === "Error" || (type !== "Object" && type !== "Array" && Object.keys(encoded).length === 0)) {
-      throw new RangeError(`${name || "the value"} has the type ${type}, which JSON cannot hold`);
-    }
     return encoded;
   }
   return JSON.stringify(value ?? null, replace).replace(MARKED, "$1");
@@ -109,7 +105,34 @@ function encode(this: JsonObject, name: string, value: unknown): unknown {
   if (isInvalid || isOpaque || (value === undefined && Array.isArray(this))) {
     throw new RangeError(`${name || "the value"} is ${String(original)}, which JSON cannot hold`);
   }
+  if (ArrayBuffer.isView(original) || value instanceof Error || hidesItsData(value)) {
+    throw new RangeError(`${name || "the value"} has the type ${original?.constructor?.name}, which JSON cannot hold`);
+  }
   return value;
+}
+
+/** JSON would write `{}` for an instance whose data is private or built in. */
+function hidesItsData(value: unknown): boolean {
+  if (typeof value !== "object" || value === null || Array.isArray(value)) return false;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype !== null && Object.getPrototypeOf(prototype) !== null && Object.keys(value).length === 0;
+}
+
+/** Adds numbers as the decimals that they are written as, so `add(0.1, 0.2)` is 0.3. To subtract, add `-amount`. */
+export function add(...terms: number[]): number;
+export function add(...terms: Numeric[]): Numeric;
+export function add(...terms: Numeric[]): Numeric {
+  const parts = terms.map((term) => {
+    const [, whole = "", fraction = "", exponent = "0"] = NUMBER.exec(String(term)) ?? [];
+    if (!whole || Math.abs(Number(exponent)) > 1000) throw new RangeError(`${String(term)} is out of range`);
+    const sign = String(term).startsWith("-") ? -1n : 1n;
+    return { digits: sign * BigInt(whole + fraction), scale: fraction.length - Number(exponent) };
+  });
+  const scale = Math.max(0, ...parts.map((part) => part.scale));
+  const sum = parts.reduce((total, part) => total + part.digits * 10n ** BigInt(scale - part.scale), 0n);
+  const digits = String(sum < 0 ? -sum : sum).padStart(scale + 1, "0");
+  const text = (sum < 0 ? "-" : "") + (scale > 0 ? `${digits.slice(0, -scale)}.${digits.slice(-scale)}` : digits);
+  return terms.every((term) => typeof term === "number") ? Number(text) : exact(text);
 }
 
 function exact(text: string): Numeric {

@@ -78,7 +78,7 @@ export interface Duration {
 export interface StepOptions {
   /** Default: the name of the function. */
   name?: string;
-  /** Default: 20. */
+  /** By default it never fails: 20 attempts park the run. */
   attempts?: number;
   /** The wait after the first failure. It doubles after each further one. Default: 0.1. */
   backoffSeconds?: number;

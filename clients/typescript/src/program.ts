@@ -1,10 +1,10 @@
 // Runs a workflow's function, and then its compensations.
 import { type Branch, Restart, Wait } from "./branches.js";
+import { Cancelled, isCancelled } from "./cancellations.js";
 import { type Ending, Execution, roundTrip } from "./execution.js";
 import { Flow } from "./flow.js";
 import { Group, shielded } from "./groups.js";
 import { Refuse } from "./handling.js";
-import { Cancelled } from "./outcomes.js";
 
 /** A workflow's function. It takes the input as JSON. */
 export type Program = (flow: Flow, input: unknown) => unknown;
@@ -28,7 +28,7 @@ export function execute(program: Program, key: string): Execution {
 
 function releaseAll(execution: Execution): void {
   for (const [reservation, to] of execution.held) {
-    execution.record({ id: `r${reservation}`, kind: "release", to }, { reservation });
+    execution.record({ id: `r${reservation}`, kind: "release", to, members: { reservation } });
   }
   execution.held.clear();
 }
@@ -46,13 +46,13 @@ async function restart(execution: Execution, root: Branch, { input }: Restart): 
   return new Cancelled(execution.cancellation);
 }
 
-async function compensate(root: Branch, flow: Flow, cause: Refuse): Promise<Ending> {
-  let ending: Ending = { then: cause instanceof Cancelled ? "cancelled" : "fail", error: cause.message };
+async function compensate(root: Branch, flow: Flow, cause: Error): Promise<Ending> {
+  let ending: Ending = { then: isCancelled(cause) ? "cancelled" : "fail", error: cause.message };
   for (let last; (last = flow.compensations.pop());) {
     try {
-      await shielded(root, last.undo, last.id);
+      await shielded(root, last.undo, last);
     } catch (error) {
-      if (!(error instanceof Refuse)) throw error;
+      if (!(error instanceof Refuse || error instanceof Cancelled)) throw error;
       ending = { then: "fail", error: `${ending.error}; a compensation failed: ${error.message}` };
     }
   }

@@ -2,6 +2,9 @@
 // process with an unhandled rejection. A listener for such rejections would change them for the whole process.
 import { promiseHooks } from "node:v8";
 
+import { cleanupBlock, CONTINUATIONS, setOrigin } from "./cleanup.js";
+import { derive, follow, type RaceScope, racing } from "./races.js";
+
 interface Unawaited {
   /** Of an operation of the flow. */
   label?: string;
@@ -13,11 +16,24 @@ interface Unawaited {
 /** The results of `then`, `catch` and `finally` that a workflow's code has called. */
 const chained = new WeakSet<Promise<unknown>>();
 
+/** The branch that owns some promises. */
+interface Owner {
+  /** Only cleanup may begin operations. */
+  readonly isCancelling: boolean;
+  raceScope(): RaceScope | undefined;
+}
+
+/** The branch whose code has created each promise. */
+const owners = new WeakMap<Promise<unknown>, Owner>();
+
 /** The promises of one branch that nothing has awaited yet. */
 export class Promises {
   readonly #unawaited = new Map<Promise<unknown>, Unawaited>();
 
-  constructor(private readonly outer?: Promises) {}
+  constructor(
+    readonly owner: Owner,
+    private readonly outer?: Promises,
+  ) {}
 
   /** Marks a promise as an operation, which must be awaited even if it succeeds. */
   label(promise: Promise<unknown>, label: string): void {
@@ -70,7 +86,8 @@ export class Microtasks {
   /** Calls `action`, and resolves when all that follows from it has run. No timer and no I/O comes in between. */
   drain(action: () => void): Promise<void> {
     return new Promise((resolve) => {
-      if (this.#drains++ === 0) this.#unhook = promiseHooks.onInit(this.#onPromise) as () => void;
+      if (this.#drains++ === 0)
+        this.#unhook = promiseHooks.createHook({ init: this.#onPromise, ...CONTINUATIONS }) as () => void;
       action();
       afterMicrotasks(() => {
         if (--this.#drains === 0) this.#unhook();
@@ -85,6 +102,10 @@ export class Microtasks {
     const promises = this.current();
     if (!promises) return;
     promises.add(promise, parent);
+    owners.set(promise, promises.owner);
+    if (parent) follow(parent);
+    // A function that awaits in its own cleanup may leave that block afterwards.
+    if (parent && promises.owner.isCancelling) setOrigin(promise, cleanupBlock(1));
     promise.then = chainThen as typeof promise.then;
     promise.finally = chainFinally;
     this.#created.push([promises, promise]);
@@ -93,18 +114,28 @@ export class Microtasks {
 
 /** The hook cannot tell `then` from `await`. `Promise.race` also calls `then`, but with two built-in functions. */
 function chainThen(this: Promise<unknown>, onValue?: () => unknown, onError?: () => unknown): Promise<unknown> {
+  if (isBuiltIn(onValue) && isBuiltIn(onError))
+    return Promise.prototype.then.apply(
+      this,
+      racing(this, onValue, onError, () => owners.get(this)?.raceScope()),
+    );
   const result = Promise.prototype.then.call(this, onValue, onError);
-  if (!isBuiltIn(onValue) || !isBuiltIn(onError)) chained.add(result);
+  chained.add(result);
+  derive(result, this);
   return result;
 }
 
 function chainFinally(this: Promise<unknown>, onEnd?: (() => void) | null): Promise<unknown> {
-  const result = Promise.prototype.finally.call(this, onEnd);
+  // It passes two built-in functions to `then` as well, and must not count as a race.
+  const plain = { then: Promise.prototype.then.bind(this) };
+  const result: Promise<unknown> = Promise.prototype.finally.call(plain, onEnd);
+  setOrigin(result, result);
   chained.add(result);
+  derive(result, this);
   return result;
 }
 
-function isBuiltIn(callback: (() => unknown) | undefined): boolean {
+function isBuiltIn(callback: (() => unknown) | undefined): callback is () => unknown {
   return callback?.name === "" && String(callback).endsWith("{ [native code] }");
 }
 

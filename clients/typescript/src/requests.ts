@@ -6,7 +6,7 @@ import { InvalidRequest } from "./errors.js";
 import type { Answer } from "./http.js";
 import { type JsonObject, shaped, stringify } from "./json.js";
 import type { PutOptions, Query } from "./options.js";
-import type { CallResult, Entity, TimelineEntry, TimelinePage, Written } from "./results.js";
+import type { Entity, TimelineEntry, TimelinePage, Written } from "./results.js";
 import type { Request } from "./transport.js";
 
 export const MAX_ITEMS = 1000;
@@ -46,11 +46,12 @@ export function withQuery(path: string, parameters: JsonObject): string {
   return pairs.length > 0 ? `${path}?${pairs.join("&")}` : path;
 }
 
-export function predicates(where: Query["where"] = []): string[] {
-  const conditions: Condition[] = Array.isArray(where)
-    ? where
-    : Object.entries(where).map(([path, value]) => [path, "=", value]);
-  return conditions.map(predicate);
+export function conditionsOf(where: Query["where"] = []): Condition[] {
+  return Array.isArray(where) ? where : Object.entries(where).map(([path, value]) => [path, "=", value]);
+}
+
+export function predicates(where: Query["where"]): string[] {
+  return conditionsOf(where).map(predicate);
 }
 
 export function queryParameters(query: Query): JsonObject {
@@ -119,10 +120,6 @@ export function replyWait(seconds: number): { headers: { prefer: string }; waitM
     throw new RangeError(`waitSeconds must be a whole number up to 50, not ${seconds}`);
   }
   return { headers: { prefer: `wait=${seconds}` }, waitMs: 1000 * seconds };
-}
-
-export function decodeCall<Reply>({ body }: Answer): CallResult<Reply> {
-  return shaped(body, { request: "string", state: "string" });
 }
 
 export function decodeWritten<D>({ body, response }: Answer, idempotencyKey: string): Written<D> {

@@ -33,11 +33,6 @@ export interface Written<D = JsonObject> {
   wouldSend?: { to: string; action: string }[];
 }
 
-/** Pass `request` to `callResult` to fetch the reply of a call that is still queued. */
-export type CallResult<Reply = unknown> =
-  | { request: string; state: "replied"; version: number; reply: Reply }
-  | { request: string; state: "queued"; version?: undefined; reply?: undefined };
-
 export interface HandlerMessage<Data = JsonObject> {
   /** The same on every run, so it can be the idempotency key of an outside call. */
   id: string;
@@ -279,6 +274,10 @@ export interface RunStatus<Result = unknown> {
   cancelling?: boolean;
   result?: Result;
   error?: string;
+  /** How many signals of each name the function has not taken. */
+  untaken: Record<string, number>;
+  /** What the run has published. */
+  fields: JsonObject;
 }
 
 /** `docs/build/worker-protocol.md` lists the members of each kind. Times are milliseconds since 1970. */

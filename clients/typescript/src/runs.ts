@@ -4,11 +4,18 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { deadlineOf, POLL_SECONDS } from "./calls.js";
 import { IsxError, Unavailable, UnknownOutcome } from "./errors.js";
 import type { Answer } from "./http.js";
-import { shaped } from "./json.js";
+import { copy } from "./handling.js";
+import { type JsonObject, shaped } from "./json.js";
 import type { RequestOptions, StartOptions } from "./options.js";
 import { checkNames, pathOf, replyWait, withQuery, writeRequest } from "./requests.js";
 import type { JournalEntry, RunStatus } from "./results.js";
+import { validated } from "./schemas.js";
 import type { Transport } from "./transport.js";
+import type { Declarations } from "./workflow.js";
+
+const OWN_FIELDS = new Set(
+  "state entries run started ended parent waiting cancelling result error untaken dropped postponed".split(" "),
+);
 
 export interface JournalPage<Entry> {
   from: number;
@@ -46,7 +53,12 @@ export class RunHandle<Result = unknown> {
   #ended: RunStatus<Result> | undefined;
 
   /** @internal */
-  constructor(transport: Transport, workflow: string, key: string) {
+  constructor(
+    transport: Transport,
+    workflow: string,
+    key: string,
+    private readonly declared?: Declarations,
+  ) {
     this.#transport = transport;
     this.workflow = workflow;
     this.key = key;
@@ -58,20 +70,39 @@ export class RunHandle<Result = unknown> {
     return this.#isNew;
   }
 
-  /** Sends a signal. The run keeps it until its function asks for it, also if it has not been started yet. */
+  /**
+   * Sends a signal, which the run keeps until its function asks for it.
+   *
+   * Throws `NotFound` if the run has not been started, unless the signal is `early`.
+   */
   async signal(
     name: string,
     value?: unknown,
-    options: Pick<RequestOptions, "idempotencyKey" | "traceparent"> = {},
+    options: Pick<RequestOptions, "idempotencyKey" | "traceparent"> & { early?: boolean } = {},
   ): Promise<void> {
-    checkNames(options, ["idempotencyKey", "traceparent"]);
-    await this.#write(pathOf(this.workflow, this.key, "run", "signals", name), value, options, () => {});
+    checkNames(options, ["idempotencyKey", "traceparent", "early"]);
+    const schema = this.declared?.signals?.get(name);
+    if (schema) await validated(schema, copy(value ?? null), `the signal ${name} does not fit its schema`);
+    const path = withQuery(pathOf(this.workflow, this.key, "run", "signals", name), {
+      early: options.early || undefined,
+    });
+    await this.#write(path, value, options, () => {});
   }
 
-  /** Throws `Cancelled` in the function, or with `force` ends the run without it. False if it has already ended. */
-  async cancel(options: { reason?: string; force?: boolean } = {}): Promise<boolean> {
-    checkNames(options, ["reason", "force"]);
-    return this.#write(`${this.#path}/cancel`, options, {}, ({ body }) => body?.accepted === true);
+  /**
+   * Throws `Cancelled` in the function. False if the run has already ended.
+   *
+   * `force` ends the run at once instead, and with `children` also the runs that it waits for.
+   */
+  async cancel(options: { reason?: string; force?: boolean; children?: boolean } = {}): Promise<boolean> {
+    checkNames(options, ["reason", "force", "children"]);
+    const body = { ...options, children: options.children || undefined };
+    return this.#write(`${this.#path}/cancel`, body, {}, (answer) => answer.body?.accepted === true);
+  }
+
+  /** Continues a parked run, or a failed one that has not compensated. Its steps keep their idempotency keys. */
+  async retry(): Promise<void> {
+    await this.#write(`${this.#path}/retry`, {}, {}, () => {});
   }
 
   /** Reads the run. With `waitSeconds` (up to 50), it first waits until the run has ended or is parked. */
@@ -120,6 +151,15 @@ export class RunHandle<Result = unknown> {
     }
   }
 
+  /** @internal Unlike `journal`, it starts again after a restart of the run. */
+  async wholeJournal<Entry>(): Promise<Entry[]> {
+    for (let entries: Entry[] = [], cursor: string | undefined; ;) {
+      const page: JournalPage<Entry> = await readJournal(this.#transport, [this.workflow, this.key], cursor);
+      [entries, cursor] = [page.from === 0 ? page.entries : entries.concat(page.entries), page.cursor];
+      if (!page.more) return entries;
+    }
+  }
+
   toString(): string {
     return `${this.workflow}/${this.key}`;
   }
@@ -131,13 +171,13 @@ export class RunHandle<Result = unknown> {
     return this.#write(this.#path, input, options, (answer) => {
       const status = this.#decode(answer);
       this.#isNew = answer.status === 201;
-      this.#ended = status.ended ? status : undefined;
+      this.#ended = status.state === "completed" ? status : undefined;
       return this;
     });
   }
 
   #decode({ body }: Answer): RunStatus<Result> {
-    return shaped({ ...body, key: this.key }, { state: "string", entries: "number" });
+    return statusOf(this.key, shaped(body, { state: "string", entries: "number" }));
   }
 
   async #write<T>(path: string, body: unknown, options: RequestOptions, decode: (answer: Answer) => T): Promise<T> {
@@ -150,6 +190,12 @@ export class RunHandle<Result = unknown> {
       throw error;
     }
   }
+}
+
+export function statusOf<Result>(key: string, document: JsonObject): RunStatus<Result> {
+  const part = (isOwn: boolean) =>
+    Object.fromEntries(Object.entries(document).filter(([name]) => OWN_FIELDS.has(name) === isOwn));
+  return { untaken: {}, ...part(true), key, fields: part(false) } as RunStatus<Result>;
 }
 
 export function readJournal<Entry>(

@@ -90,13 +90,41 @@ export function typeOf(schema: Schema, place: string): FieldType {
 export function fieldsOf(schema: Schema, place: string): Record<string, FieldType> {
   const { fields } = typeOf(schema, place);
   if (!fields) throw new TypeError(`${place} must be an object with fixed members, such as z.object({ ... })`);
-  // JSON Schema shows a computed default as one of its values. An id or a time must not become a constant.
+  for (const [name, value, isConstant] of defaultsOf(schema, fields, place)) {
+    if (isConstant) fields[name] = { ...(fields[name] as FieldType), default: value };
+  }
+  return fields;
+}
+
+/** The type of an input or a signal. Its sender must give a field whose default would differ in each replay. */
+export function recordedTypeOf(schema: Schema, place: string): FieldType {
+  const type = typeOf(schema, place);
+  const { fields = {} } = type;
+  for (const [name, , isConstant] of defaultsOf(schema, fields, place)) {
+    if (!isConstant) fields[name] = { ...(fields[name] as FieldType), required: true };
+  }
+  return type;
+}
+
+/** JSON Schema shows a computed default as one of its values. An id or a time must not become a constant. */
+function* defaultsOf(schema: Schema, fields: Record<string, FieldType>, place: string) {
   const [first, second] = [0, 1].map(() => jsonSchemaOf(schema, place)).map((root) => resolved(root, root).properties);
   for (const [name, field] of Object.entries(fields)) {
     const [value = null, again = null] = [first?.[name]?.default, second?.[name]?.default];
-    if (value !== null && field.type !== "timestamp" && stringify(value) === stringify(again)) field.default = value;
+    if (value !== null)
+      yield [name, value, field.type !== "timestamp" && stringify(value) === stringify(again)] as const;
   }
-  return fields;
+}
+
+/** The fields that a run can publish. Each is optional, and has an index if its type allows one. */
+export function publishedFieldsOf(schema: Schema, place: string): Record<string, FieldType> {
+  const fields = Object.entries(fieldsOf(schema, place)).map(([name, field]) => {
+    const index = !["list", "map", "object", "json"].includes(
+      (field.type === "list" ? field.items : field)?.type ?? "",
+    );
+    return [name, { ...field, required: undefined, default: undefined, index }];
+  });
+  return Object.fromEntries(fields);
 }
 
 /** A transform shows as an output that JSON Schema cannot describe. */

@@ -1,14 +1,13 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { getMany } from "./bulk.js";
-import { CallHandle, deadlineOf, POLL_SECONDS } from "./calls.js";
+import { CallHandle, type CallState, deadlineOf, decodeCall, POLL_SECONDS } from "./calls.js";
 import { Commit, type HandlerCall } from "./commit.js";
 import {
   AccessDenied,
   Conflict,
   fromProblem,
   NO_ENTITY,
-  NO_SERVICE,
   NotApplied,
   NotFound,
   settlesAllAttempts,
@@ -38,7 +37,6 @@ import type {
 import {
   checkEntity,
   checkNames,
-  decodeCall,
   decodeEntity,
   decodeTimeline,
   decodeWritten,
@@ -51,7 +49,6 @@ import {
   writeRequest,
 } from "./requests.js";
 import type {
-  CallResult,
   Child,
   Details,
   Entity,
@@ -163,11 +160,7 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
     return this.#write("POST", [key, "commit"], commit.body, options, []);
   }
 
-  /** Queues a message for a handler, and waits for its reply. A refusal throws `Refused`. */
-  call<Reply>(message: HandlerCall<Reply>, options?: CallOptions): Promise<CallResult<Reply>>;
-  call<Reply = unknown>(key: string, handler: string, data?: object, options?: CallOptions): Promise<CallResult<Reply>>;
-  async call(...parts: CallArguments): Promise<CallResult> {
-    const [key, handler, data, options] = this.#callParts(parts);
+  async #queue(key: string, handler: string, data: object, options: CallOptions): Promise<CallState> {
     checkNames(options, ["idempotencyKey", "waitSeconds", "deadlineSeconds", "traceparent"]);
     const { waitSeconds, deadlineSeconds } = options;
     if (deadlineSeconds !== undefined && !(Number.isFinite(deadlineSeconds) && deadlineSeconds > 0)) {
@@ -192,7 +185,7 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
     const [key, handler, data, options] = this.#callParts(parts);
     const deadline = deadlineOf(options.waitSeconds);
     const waitSeconds = Math.ceil(Math.min(options.waitSeconds ?? POLL_SECONDS, POLL_SECONDS));
-    const known = await this.call(key, handler, data, { ...options, waitSeconds });
+    const known = await this.#queue(key, handler, data, { ...options, waitSeconds });
     return this.callHandle(key, known.request).finish(known, deadline);
   }
 
@@ -207,28 +200,12 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   async submit(...parts: CallArguments): Promise<CallHandle> {
     const [key, handler, data, options] = this.#callParts(parts);
     checkNames(options, ["idempotencyKey", "deadlineSeconds", "traceparent"]);
-    return this.callHandle(key, (await this.call(key, handler, data, { ...options, waitSeconds: 0 })).request);
+    return this.callHandle(key, (await this.#queue(key, handler, data, { ...options, waitSeconds: 0 })).request);
   }
 
   /** The handle of an earlier call, by its request id or its idempotency key. */
   callHandle<Reply = unknown>(key: string, request: string): CallHandle<Reply> {
-    return new CallHandle(this.#transport, this, key, request);
-  }
-
-  /** Fetches the result of an earlier call, or throws its refusal. Null means unknown or expired. */
-  async callResult<Reply = unknown>(
-    key: string,
-    request: string,
-    options: { waitSeconds?: number } = {},
-  ): Promise<CallResult<Reply> | null> {
-    checkNames(options, ["waitSeconds"]);
-    const read = { method: "GET", path: pathOf(this.name, key, "calls", request), decode: decodeCall<Reply> };
-    try {
-      return await this.#call([key], { ...read, ...replyWait(options.waitSeconds ?? 0) });
-    } catch (error) {
-      if (error instanceof NotFound && error.code !== NO_SERVICE) return null;
-      throw error;
-    }
+    return new CallHandle(this.#transport, this.name, key, request);
   }
 
   timers(key: string): Promise<Timer[]> {

@@ -5,6 +5,7 @@ import type { Drivers } from "./driver.js";
 import { fromProblem, InvalidRequest, type Problem, Unavailable } from "./errors.js";
 import { copy, HandlerEntity, type HandlerFunction, isEmpty, Refuse } from "./handling.js";
 import { type JsonObject, stringify } from "./json.js";
+import type { Pool } from "./pools.js";
 import { MAX_BODY_BYTES } from "./requests.js";
 import type { HandlerMessage } from "./results.js";
 import type { Transport } from "./transport.js";
@@ -74,6 +75,7 @@ export class TaskRunner {
   constructor(
     private readonly transport: Transport,
     private readonly functions: ReadonlyMap<string, HandlerFunction>,
+    private readonly pools: ReadonlyMap<string, Pool>,
     private readonly drivers: Drivers,
     private readonly isStopping: () => boolean,
     private readonly report: (text: string, cause?: unknown) => void,
@@ -151,13 +153,15 @@ export class TaskRunner {
     try {
       for (const message of task.messages) {
         const name = `${task.entity.split("/", 1)[0]}.${message.handler}`;
-        const handle = this.functions.get(name);
-        if (!handle || this.isStopping() || performance.now() > deadline || run.isLost) break;
-        run.cancellation = new AbortController();
-        const step = await attempt(handle, task, state, message, run.cancellation).catch((error: unknown): Step => {
-          if (!run.isLost) this.report(`${name} failed for ${task.entity}, attempt ${message.attempt}`, error);
-          return { result: result(message, { error: text(error) }), state, isLast: true };
-        });
+        const [handle, pool] = [this.functions.get(name), this.pools.get(name)];
+        if (!handle || !pool || this.isStopping() || performance.now() > deadline || run.isLost) break;
+        const cancellation = (run.cancellation = new AbortController());
+        const step = await pool
+          .run(() => attempt(handle, task, state, message, cancellation))
+          .catch((error: unknown): Step => {
+            if (!run.isLost) this.report(`${name} failed for ${task.entity}, attempt ${message.attempt}`, error);
+            return { result: result(message, { error: text(error) }), state, isLast: true };
+          });
         run.cancellation = undefined;
         if (early) {
           if (!(await early)) break;
@@ -258,8 +262,15 @@ async function attempt(
   const done = result(message, { commit: isEmpty(commit) ? undefined : commit, reply: reply ?? undefined });
   const bytes = Buffer.byteLength(done);
   if (bytes > RESULTS_BYTES) throw new RangeError(`the result has ${bytes} bytes; the limit is ${RESULTS_BYTES}`);
-  // The cluster adds defaults to a new document, and the next message must see them.
-  return { result: done, state: before && after, isLast: entity.deleted || "put" in commit };
+  // The cluster adds the defaults to each document that it stores.
+  const added = Object.entries(commit.patch || commit.ops ? (task.defaults ?? {}) : {}).filter(
+    ([name]) => after && !Object.hasOwn(after, name),
+  );
+  return {
+    result: done,
+    state: before && after && { ...after, ...Object.fromEntries(added) },
+    isLast: entity.deleted || "put" in commit,
+  };
 }
 
 function result({ id, attempt }: HandlerMessage, members: JsonObject): string {

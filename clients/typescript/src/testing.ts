@@ -26,7 +26,12 @@ export interface ClusterOptions {
   schemas?: readonly string[];
   /** Gets the worker's failed attempts and parked runs. Default: `console.error`. */
   onError?: (error: Error) => void;
+  /** Whether the worker replays each run after each turn, so that a difference fails the test. Default: true. */
+  replay?: boolean;
 }
+
+/** A replay of a run differs from its first execution. The text says how. */
+export class NotDeterministic extends IsxError {}
 
 /** The cluster still has work after the timeout. The text says which. */
 export class NotQuiet extends IsxError {}
@@ -45,9 +50,15 @@ class TestCluster {
   /** The error that has stopped the current worker. */
   #failure: unknown;
   #isClosed = false;
+  readonly #differences: string[] = [];
 
   /** @internal */
-  constructor(environment: Environment, remove: () => void, onError: (error: Error) => void) {
+  constructor(
+    environment: Environment,
+    remove: () => void,
+    onError: (error: Error) => void,
+    private readonly replays: boolean,
+  ) {
     this.client = new Client(withContext({}, environment));
     this.environment = environment;
     this.#transport = new Transport(Client.settingsOf(this.client));
@@ -69,6 +80,7 @@ class TestCluster {
     for (let since = performance.now(); ;) {
       if (this.#failure) throw this.#failure;
       const { busy, secondsLeft } = await this.#skip(left);
+      this.#checkReplays();
       if (busy === null) return;
       if (secondsLeft < left) [left, since] = [secondsLeft, performance.now()];
       else if (performance.now() - since > 1000 * timeoutSeconds) {
@@ -95,6 +107,7 @@ class TestCluster {
     if (!app.needsWorker) return;
     const onError = (error: Error): void => void (this.#isClosed || this.#onError(error));
     const worker = app.worker(this.client, { signals: false, onError });
+    if (this.replays) worker.onDifference = (text) => this.#differences.push(text);
     this.#workers.push(worker);
     this.#current = worker;
     worker.run().catch((error: unknown) => {
@@ -110,6 +123,12 @@ class TestCluster {
     this.client.close();
     this.#transport.close();
     this.#remove();
+    this.#checkReplays();
+  }
+
+  #checkReplays(): void {
+    const found = this.#differences.splice(0).join("\n");
+    if (found) throw new NotDeterministic(`a replay differs from the first execution of ${found}`);
   }
 
   #skip(seconds: number): Promise<{ busy: string | null; secondsLeft: number }> {
@@ -132,7 +151,7 @@ export type { TestCluster };
  * It needs `isxctl` and `isxd`, in `PATH` or in the folder `ISX_BIN`.
  */
 export async function cluster(app = new App(), options: ClusterOptions = {}): Promise<TestCluster> {
-  checkNames(options, ["test", "schemas", "onError"]);
+  checkNames(options, ["test", "schemas", "onError", "replay"]);
   const folder = mkdtempSync(path.join(tmpdir(), "isx-test-"));
   const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("ISX_") || name === "ISX_BIN");
   const env = {
@@ -150,7 +169,7 @@ export async function cluster(app = new App(), options: ClusterOptions = {}): Pr
   process.on("exit", remove);
   try {
     await outputOf(["dev", "up", "--nodes=1", "--presplit=1", "--random-ports", ...LONGEST_CERTIFICATES], env);
-    const started = new TestCluster(env, remove, options.onError ?? console.error);
+    const started = new TestCluster(env, remove, options.onError ?? console.error, options.replay ?? true);
     await started.deploy(app, { schemas: options.schemas });
     options.test?.after(() => started.close());
     return started;

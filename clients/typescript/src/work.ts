@@ -23,7 +23,16 @@ export interface Task {
   earlyResults?: boolean;
 }
 
-export function pull(transport: Transport, handlers: string[], maxTasks: number, maxMessages: number): Promise<Task[]> {
+/** Aligned pulls that find nothing end together, so that one pull can replace them. */
+export function pull(
+  transport: Transport,
+  handlers: string[],
+  maxTasks: number,
+  maxMessages: number,
+  isAligned: boolean,
+): Promise<Task[]> {
+  const period = 1000 * TIMES.waitSeconds;
+  const waitSeconds = isAligned ? Math.max(100, period - (Date.now() % period)) / 1000 : TIMES.waitSeconds;
   const members = {
     entity: "string",
     state: "object null",
@@ -34,7 +43,7 @@ export function pull(transport: Transport, handlers: string[], maxTasks: number,
   return transport.call({
     ...WORK,
     headers: { ...WORK.headers, prefer: "isolation" },
-    body: stringify({ handlers, maxTasks, maxMessages, ...TIMES }),
+    body: stringify({ handlers, maxTasks, maxMessages, ...TIMES, waitSeconds }),
     waitMs: 1000 * TIMES.waitSeconds,
     decode: ({ body }) =>
       shaped<{ tasks: unknown[] }>(body, { tasks: "array" }).tasks.map((task) => shaped<Task>(task, members)),

@@ -76,9 +76,9 @@ test("only a well-formed traceparent is sent", async () => {
     await service.update("k", () => ({}), { traceparent });
     await service.put("k", {}, { traceparent });
     await client.batch([["s/k", new Commit()]], { traceparent });
-    for (const call of ["call", "invoke", "submit"]) await service[call]("k", "h", {}, { traceparent });
+    for (const call of ["invoke", "submit"]) await service[call]("k", "h", {}, { traceparent });
     const sent = mock.requests.slice(1).map(({ headers }) => headers.traceparent);
-    assert.deepEqual(sent, Array(6).fill(traceparent === valid ? valid : undefined));
+    assert.deepEqual(sent, Array(5).fill(traceparent === valid ? valid : undefined));
     await assert.rejects(service.put("k", {}, { traceparent: [valid] }), /traceparent must be a string/);
   }
 });

@@ -9,10 +9,17 @@ const releases = new URL("../../../tests/compat/releases/", import.meta.url);
 const lost = (released, current) => released.filter((fact) => !current.includes(fact));
 
 test("released names and signatures remain", () => {
+  const lines = (file) => readFileSync(file, "utf8").trimEnd().split("\n");
   const files = readdirSync(releases).map((name) => new URL(`${name}/typescript.txt`, releases));
-  const recorded = files.filter(existsSync).flatMap((file) => readFileSync(file, "utf8").trimEnd().split("\n"));
-  assert.notEqual(recorded.length, 0);
-  assert.deepEqual(lost(recorded, facts()), []);
+  assert.ok(files.some(existsSync));
+  for (const file of files.filter(existsSync)) {
+    const broken = lines(new URL("broken.txt", file)).filter((line) => !line.startsWith("#"));
+    const isBroken = (fact) => broken.some((pattern) => new RegExp(`^${pattern}`).test(fact));
+    assert.deepEqual(
+      lost(lines(file), facts()).filter((fact) => !isBroken(fact)),
+      [],
+    );
+  }
 });
 
 test("only optional additions pass", (context) => {

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Refuse } from "../dist/index.js";
+import { Cancelled, Refuse } from "../dist/index.js";
 import { execute } from "../dist/program.js";
 
 const GROUPS = ["all", "race", "map", "stream", "shield", "catch", "sequence", "Promise.all", "Promise.race"];
@@ -38,7 +38,8 @@ function programOf(root, trace) {
       if (kind === "all" || kind === "race") return flow[kind](bodies);
       if (kind === "map") return flow.map(parts, run, { limit: 2 });
       if (kind === "shield") return flow.shield(bodies[0]);
-      if (kind === "catch") return run(parts[0]).catch((error) => (assert(error instanceof Refuse), step()));
+      if (kind === "catch")
+        return run(parts[0]).catch((error) => (assert(error instanceof Refuse || error instanceof Cancelled), step()));
       if (kind.startsWith("Promise.")) return Promise[kind.slice(8)](parts.map(run));
       if (kind === "stream")
         for await (const one of flow.map(parts, run, { limit: 2 })) results.push(one, await step());

@@ -2,7 +2,20 @@ import assert from "node:assert/strict";
 import { EventEmitter, on, once } from "node:events";
 import { test } from "node:test";
 
-import { AccessDenied, Commit, FakeEntity, fakeMessage, handler, parse, Refuse, stringify, Worker } from "isx-client";
+import {
+  AccessDenied,
+  add as sum,
+  App,
+  Commit,
+  FakeEntity,
+  fakeMessage,
+  handler,
+  parse,
+  Refuse,
+  stringify,
+  Worker,
+} from "isx-client";
+import { z } from "zod";
 
 import { connect, FAULTS, node, problem, refusal, reply } from "./mocks.js";
 
@@ -28,8 +41,12 @@ async function serve(handle, tasks, { faults = [], receipts = [], onPull = () =>
     });
   };
   const extension = async () => (await extensions.next()).value[0];
-  const worker = new Worker(connect([await node(...faults, answer)]), { onError() {}, ...options });
-  const running = worker.handler("s", "h", (entity, message) => handle(entity, message, extension)).run();
+  const parts = [connect([await node(...faults, answer)]), { onError() {}, ...options }];
+  const worker =
+    handle instanceof App
+      ? handle.worker(...parts)
+      : new Worker(...parts).handler("s", "h", (entity, message) => handle(entity, message, extension));
+  const running = worker.run();
   return {
     pulls,
     running,
@@ -166,8 +183,8 @@ test("a call is retried under one key", async () => {
   assert.deepEqual(
     await connect([mock])
       .service("s")
-      .call(handler("s", "h")("a/b", { x: 1 })),
-    REPLIED,
+      .invoke(handler("s", "h")("a/b", { x: 1 })),
+    REPLIED.reply,
   );
   const [first, second] = mock.requests.map(({ url, headers, body }) => [
     url,
@@ -175,7 +192,7 @@ test("a call is retried under one key", async () => {
     body,
     headers["idempotency-key"],
   ]);
-  assert.deepEqual([first, first.slice(0, 3)], [second, ["/v1/s/a%2Fb/call/h", "wait=20", '{"x":1}']]);
+  assert.deepEqual([first, first.slice(0, 3)], [second, ["/v1/s/a%2Fb/call/h", "wait=1", '{"x":1}']]);
 });
 
 test("a reply or a refusal is fetched later", async () => {
@@ -183,11 +200,11 @@ test("a reply or a refusal is fetched later", async () => {
   const refused = reply({ ...problem(409, 1205, "unknown"), state: "refused", reason: "why" }, 409);
   const mock = await node(reply(queued, 202), reply(REPLIED), refusal(404, 1203), FAULTS.reset, refused);
   const service = connect([mock]).service("s");
-  assert.deepEqual(await service.call("k", "h", {}, { waitSeconds: 0 }), queued);
+  assert.equal((await service.submit("k", "h")).request, "r-1");
   assert.equal(mock.requests[0].headers.prefer, "wait=0");
-  assert.deepEqual(await service.callResult("k", "r-1", { waitSeconds: 5 }), REPLIED);
-  assert.equal(await service.callResult("k", "r-2"), null);
-  await assert.rejects(service.call("k", "h"), { name: "Refused", reason: "why" });
+  assert.deepEqual(await service.callHandle("k", "r-1").result({ waitSeconds: 5 }), REPLIED.reply);
+  await assert.rejects(service.callHandle("k", "r-2").result(), { name: "UnknownOutcome" });
+  await assert.rejects(service.invoke("k", "h"), { name: "Refused", reason: "why" });
 });
 
 test("the last call for a timer wins", () => {
@@ -222,4 +239,63 @@ test("a message that is handed out again while it runs is not started twice", as
     ["m0", 1],
     ["m1", 2],
   ]);
+});
+
+test("a change of the state after a delete fails the attempt", async () => {
+  const [{ error }] = await outcomesOf((entity) => (entity.delete(), (entity.state.n = 1)), [{}]);
+  assert.match(error, /after delete\(\)/);
+});
+
+test("the next message of a batch sees the defaults", async () => {
+  const take = ({ state }) => [state.n, delete state.n][0];
+  const outcomes = await outcomesOf(take, [{}, {}], { state: { n: 5 }, defaults: { n: 1 } });
+  assert.deepEqual(
+    outcomes.map((outcome) => outcome.reply),
+    [5, 1],
+  );
+});
+
+test("fractions add exactly", () => {
+  assert.deepEqual([sum(0.1, 0.2), sum(1.1, -1), sum(...Array(10).fill(0.1)), sum(1e21, -1e21)], [0.3, 0.1, 1, 0]);
+  assert.equal(stringify(sum(10n ** 15n, 0.01)), "1000000000000000.01");
+});
+
+test("a generated model is stored as it is, or refused", async () => {
+  let seed = 1;
+  const pick = (options) => options[(seed = (seed * 48271) % 2147483647) % options.length];
+  const cents = { decode: (units) => units * 100, encode: (value) => value / 100 };
+  const scalars = [
+    [z.int(), 5, true],
+    [z.number(), 0.1, true],
+    [z.string().default("d"), " a ", true],
+    [z.string().trim(), "a", true],
+    [z.union([z.object({ a: z.int() }), z.object({ b: z.int() })]), { b: 1 }, true],
+    [z.string().trim(), " a ", false],
+    [z.int().overwrite(cents.decode), 5, false],
+    [z.int().transform(cents.decode), 5, false],
+    [z.codec(z.int(), z.int(), cents), 5, false],
+    [z.date(), new Date(0), false],
+  ];
+  const generate = (depth) => {
+    if (depth === 0) return pick(scalars);
+    const [[schema, value, isSafe], other] = [generate(depth - 1), generate(0)];
+    return pick([
+      [z.array(schema), [value, value], isSafe],
+      [z.record(z.string(), schema), { key: value }, isSafe],
+      [schema.optional(), value, isSafe],
+      [z.object({ one: schema, other: other[0] }), { one: value, other: other[1] }, isSafe && other[2]],
+    ]);
+  };
+  for (let round = 0; round < 60; round++) {
+    const [[schema, value, isSafe], app] = [generate(round % 3), new App()];
+    try {
+      app.entity("s", z.object({ x: schema.optional() })).handler("h", {}, ({ state }) => void (state.x = value));
+    } catch (error) {
+      assert.ok(!isSafe && error instanceof TypeError, error);
+      continue;
+    }
+    const [outcome] = await outcomesOf(app, [{}]);
+    if (isSafe) assert.deepEqual(outcome, { commit: { patch: { x: value } } });
+    else assert.deepEqual(Object.keys(outcome), ["error"], stringify(value));
+  }
 });

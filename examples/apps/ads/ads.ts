@@ -61,7 +61,7 @@ export async function report(key: string): Promise<object | null> {
 }
 
 export function extend(key: string): Promise<object> {
-  return client.ad.call(ad_extend(key, { days: 7 }));
+  return client.ad.invoke(ad_extend(key, { days: 7 }));
 }
 
 /** Starts a new budget period before midnight. */
