@@ -5,7 +5,9 @@ import shutil
 
 import cluster
 import isx
+import node_project
 import pytest
+from manual import blocks
 
 DIST = cluster.REPO / "target/clients/dist"
 # For `isx.testing.cluster`.
@@ -36,6 +38,13 @@ def local():
         generated = shutil.ignore_patterns(".venv", "node_modules", "dist", "schema.*")
         shutil.copytree(cluster.REPO / "examples/apps", local.home, ignore=generated, dirs_exist_ok=True)
         yield local
+
+
+@pytest.fixture(scope="session")
+def project(tmp_path_factory):
+    # The first line of each block is a comment with the name of its file.
+    manual = {block.split()[1]: block for block in blocks("docs/build/typescript-applications.md", "typescript")}
+    return node_project.build(tmp_path_factory.mktemp("typescript"), manual)
 
 
 @pytest.fixture

@@ -156,7 +156,7 @@ def test_no_long_handler_starts_twice_through_planned_changes():
             handles = [app.service.submit(key, "run") for key in wave]
             until(lambda wave=wave: set(starts.read_text().split()) >= set(wave))
             change()
-            unfinished = sum(app.service.call_result(each.key, each.request).state == "queued" for each in handles)
+            unfinished = sum(app.service.inbox(each.key)["waiting"] for each in handles)
             print(f"{change.__name__}: {unfinished} of 40 handlers ran throughout")
             assert [handle.result(wait=120) for handle in handles] == [1] * 40
         assert sorted(starts.read_text().split()) == sorted(keys)

@@ -22,22 +22,22 @@ async def use_a_worker(client):
     worker.handler("tally", "add")(add)
     await tallies.put("py", {}, ttl_seconds=600)
     # One batch, with a refusal and a result that the schema rejects.
-    queued = [await tallies.call("py", "add", {"by": by}, wait=0) for by in (1, 0, 2, -9, 4)]
-    assert {call.state for call in queued} == {"queued"}
+    queued = [await tallies.submit("py", "add", {"by": by}) for by in (1, 0, 2, -9, 4)]
     serving = asyncio.create_task(worker.serve())
     try:
-        assert (await tallies.call_result("py", queued[4].request, wait=50)).reply == {"n": 7}
+        assert await queued[4].result(wait=50) == {"n": 7}
         with pytest.raises(isx.Refused, match="zero"):
-            await tallies.call_result("py", queued[1].request)
+            await queued[1].result()
         [parked] = (await tallies.inbox("py"))["messages"]
         assert (parked["data"], parked["parked"]) == ({"by": -9}, True) and parked["error"]
-        assert await tallies.call_result("py", "unknown") is None
+        with pytest.raises(isx.UnknownOutcome):
+            await tallies.call_handle("py", "unknown").result()
         entity = await tallies.get("py")
         assert entity.expires and entity.document == {"n": 7, "note": {"from": None, "timer": None}}
 
         # More waiting calls than the client runs at once.
-        calls = await asyncio.gather(*(tallies.call("hot", "add", {"by": 1}, wait=50) for _ in range(100)))
-        assert sorted(call.reply["n"] for call in calls) == list(range(1, 101))
+        calls = await asyncio.gather(*(tallies.invoke("hot", "add", {"by": 1}, wait=50) for _ in range(100)))
+        assert sorted(call["n"] for call in calls) == list(range(1, 101))
 
         timers = isx.Commit().set_timer("far", after=3600.5, action="add", data={"by": 1})
         async with tallies.watch(key="py", latest=True) as changes:

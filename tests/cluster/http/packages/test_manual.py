@@ -46,10 +46,7 @@ def test_the_python_examples_run(bank, monkeypatch, capsys):
         accounts.put(key, {"balance": 100})
     try:
         for block in (block for page in PAGES for block in blocks(page, "python")):
-            program = compile(block, "<manual>", "exec")
-            # The standalone client's example names a host that does not exist.
-            if "10.0.0.1" not in block:
-                exec(program, names)
+            exec(compile(block, "<manual>", "exec"), names)
         assert capsys.readouterr().out.splitlines()[1:] == [
             "{'balance': 40}",
             "{'balance': 39}",

@@ -58,7 +58,7 @@ def test_the_rate_limiter(local):
 
 
 def test_the_ad_service_and_typescript_types(local, client, wrong_credentials):
-    local.sh('cp "$HERE/typed.ts" ads; isxctl client generate --lang typescript > ads/standalone.ts')
+    local.sh('cp "$HERE/typed.ts" ads')
     env = local.env | {"PORT": "0", "ISX_PACKAGE": local.sh('ls "$DIST"/*.tgz')}
     with subprocess.Popen([local.home / "ads/run"], env=env, stdout=subprocess.PIPE, text=True) as server:
         try:
@@ -81,12 +81,12 @@ def test_the_ad_service_and_typescript_types(local, client, wrong_credentials):
             ads = client.service("ad")
             ads.patch("boots", {"ends_at": "2020-01-01T00:00:00Z"})
             assert "boots: ended, clicks 1\n" in server.stdout
-            ends_at = datetime.fromisoformat(call("/extend/boots")["reply"]["ends_at"])
+            ends_at = datetime.fromisoformat(call("/extend/boots")["ends_at"])
             assert ads.get("boots").document["status"] == "active"
             timers = {timer.name: timer for timer in ads.timers("boots")}
             assert (timers["end"].next, timers["new_day"].cron) == (ends_at, "0 0 * * *")
             with pytest.raises(isx.Refused, match="no end date"):
-                ads.call("tents", "extend", {"days": 1})
+                ads.invoke("tents", "extend", {"days": 1})
             # The daily timer sends this message.
             assert call(shown[2]["click"])["state"] == "confirmed"
             ads.commit("tents", isx.Commit().set_timer("early", after=0, action="new_day"))

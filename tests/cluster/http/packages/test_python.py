@@ -1,5 +1,4 @@
 import asyncio
-import runpy
 from decimal import Decimal
 
 import isx
@@ -59,13 +58,9 @@ def test_errors(local, client):
 
 
 def test_a_bad_certificate_fails_without_waiting(local, wrong_credentials):
-    local.sh("isxctl client generate --lang python > standalone.py")
-    standalone = runpy.run_path(local.home / "standalone.py")
     for files in wrong_credentials:
         with pytest.raises(isx.CertificateError):
             isx.Client(timeout=3600, **files).service("free").post({})
-        with pytest.raises(standalone["NotApplied"], match="TLS failed"):
-            standalone["Client"](local.json("context show")["gateways"], timeout=3600, **files).free.post({})
 
 
 def test_children_pools_and_queries(client):
@@ -113,14 +108,11 @@ def test_concurrent_updates_reach_a_watch(local):
 
 
 def test_a_lost_quorum_is_reported_with_its_code(local):
-    context = local.json("context show")
-    files = {name: context[name] for name in ("ca", "certificate", "key")}
-    local.sh("isxctl client generate --lang python > standalone.py; isxctl dev kill n1; isxctl dev kill n3")
-    standalone = runpy.run_path(local.home / "standalone.py")
+    local.sh("isxctl dev kill n1; isxctl dev kill n3")
     with pytest.raises(isx.UnknownOutcome) as unknown:
         (client := isx.Client(timeout=4)).service("free").put("outage", {})
-    with pytest.raises(standalone["NotApplied"]) as failed:
-        standalone["Client"](context["gateways"], timeout=4, **files).free.get("outage")
+    with pytest.raises(isx.NotApplied) as failed:
+        isx.Client(timeout=4).service("free").get("outage")
     local.sh("isxctl dev start n1; isxctl dev start n3; isxctl entity free put outage-over --data {} --timeout 60s")
     assert unknown.value.code and failed.value.code == "ISX-1001"
     assert client.resolve(unknown.value).version == 1

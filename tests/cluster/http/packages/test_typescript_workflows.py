@@ -9,16 +9,8 @@ from datetime import timedelta
 import isx
 import node_project
 import pytest
-from manual import blocks
 
 SUITES = ["workflows", "promises", "applications", "trip"]
-
-
-@pytest.fixture(scope="module")
-def project(tmp_path_factory):
-    # The first line of each block is a comment with the name of its file.
-    manual = {block.split()[1]: block for block in blocks("docs/build/typescript-applications.md", "typescript")}
-    return node_project.build(tmp_path_factory.mktemp("typescript"), manual)
 
 
 @pytest.fixture(scope="module")

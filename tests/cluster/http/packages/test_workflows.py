@@ -298,6 +298,10 @@ async def mistaken(flow: isx.Flow, mistake: str):
             await flow.gather(flow.sleep(5), branch())
         case "asyncio":
             await asyncio.sleep(0)
+        case "timeout":
+            with contextlib.suppress(Exception):
+                async with asyncio.timeout(1):
+                    await flow.step(do, f"{flow.key} limited")
         case "service":
             await flow.call("nowhere", "k", "add")
         case "signal":
@@ -319,11 +323,11 @@ def test():
 def test_a_key_is_started_once_and_keeps_early_signals(test):
     run = test.client.run(saga, "once")
     for value in "first", "second":
-        run.signal("approve", value, idempotency_key=value)
-    run.signal("approve", "first", idempotency_key="first")
+        run.signal("approve", value, early=True, idempotency_key=value)
+    run.signal("approve", "first", early=True, idempotency_key="first")
     assert (run.status().state, run.status().entries) == ("pending", 2)
     with pytest.raises(isx.NotApplied, match="no signal `aprove`"):
-        run.signal("aprove")
+        run.signal("aprove", early=True)
     with pytest.raises(isx.InvalidDocument, match="input"):
         test.client.start(saga, "once", 7)
     assert [test.client.start(saga, "once", "b").is_new for _ in range(2)] == [True, False]
@@ -532,6 +536,7 @@ def test_a_long_journal_is_replayed_and_removed(test):
     [
         ("bug", "KeyError: 'key'"),
         ("asyncio", "only the operations of its flow"),
+        ("timeout", "timeout= in place of asyncio's"),
         ("service", "no service `nowhere`"),
         ("signal", "has no signal aprove"),
         ("await", "step do was never awaited"),
@@ -574,7 +579,7 @@ def test_a_bad_reply_commits_nothing(test, key, error):
 
 def test_a_signal_that_does_not_fit_is_ignored(test, caplog):
     run = test.client.run(payment, "p")
-    run.signal("paid", "early")
+    run.signal("paid", "early", early=True)
     test.client.start(payment, "p")
     test.settle()
     waiting = run.status().waiting
@@ -601,6 +606,42 @@ def test_a_deployment_forgets_the_error_of_the_last_worker(test, monkeypatch):
         until(test.settle)
     test.deploy(app)
     test.settle()
+
+
+def test_a_turn_that_is_refused_for_good_parks_the_run(test, monkeypatch):
+    monkeypatch.setattr("isx._execution.VALUE_BYTES_MAX", 10**7)
+    monkeypatch.setitem(BAD_VALUES, "large", ["x" * 3_000_000])
+    broken.add("data large")
+    with pytest.raises(isx.RunPending, match="is parked: the cluster has refused a turn"):
+        (run := test.client.start(valued, "data large", "data")).result()
+    broken.clear()
+    assert [entry["kind"] for entry in run.journal()] == ["start", "begin", "step"]
+
+
+def test_a_replay_that_differs_fails_the_test():
+    changing = isx.App()
+
+    @changing.workflow
+    async def counting(flow: isx.Flow):
+        calls.append(("counted", ""))
+        await flow.step(do, str(len(calls)))
+
+    with pytest.raises(isx.testing.NotDeterministic, match="argument 1"), isx.testing.cluster(changing) as test:
+        test.client.start(counting, "c").status(wait=20)
+
+
+def test_a_restore_postpones_a_timeout(tmp_path):
+    with isx.testing.cluster(app) as source:
+        source.client.start(saga, "restored", "b")
+        source.settle()
+        source.isxctl("backup", "create", "--to", str(tmp_path))
+    with isx.testing.cluster() as target:
+        target.advance(days=3)
+        target.isxctl("restore", "run", "--from", str(tmp_path), "--yes")
+        target.deploy(app)
+        target.advance(days=1.9)
+        (run := target.client.run(saga, "restored")).signal("approve", "Ada")
+        assert (run.result(), done("restored ")) == ("Ada", ["a", "b"])
 
 
 def version(*names, patch=None):
@@ -683,7 +724,7 @@ def test_the_timeline_and_the_commands_explain_a_run(test):
     test.settle()
     assert "waits for signal approve until" in test.isxctl("why", "saga/told")
     test.isxctl("workflow", "signal", "saga", "told", "approve", "--data", "1.10")
-    assert test.isxctl("workflow", "result", "saga", "told").strip() == "1.1"
+    assert test.isxctl("workflow", "result", "saga", "told").strip() == "1.10"
     actions = [entry.action for entry in test.client.service("saga").timeline("told")]
     assert actions[::-1] == ["start", "begin do", "step do, begin do", "step do, wait approve", "signal", "complete"]
     shown = json.loads(test.isxctl("workflow", "show", "saga", "told", "--last", "2", "-o", "json"))

@@ -5,7 +5,6 @@ import { EventEmitter, once } from "node:events";
 import { CallPending, Commit, Decimal, Refuse, Worker } from "isx-client";
 
 import { batch_add, Client, tally_add, tally_slow } from "./schema.js";
-import * as standalone from "./standalone.js";
 
 async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
   const found = [];
@@ -51,9 +50,7 @@ assert.equal(await client.tally.eraseHistory(key), 2);
 await assert.rejects(client.tally.getVersion(key, 1), { name: "NotRetained" });
 
 await client.tally.put("ts", { note: price }, { ttlSeconds: 600 });
-const calls = await Promise.all(
-  [1, 2, 0, 3].map((by) => client.tally.call(tally_add("ts", { by }), { waitSeconds: 0 })),
-);
+const calls = await Promise.all([1, 2, 0, 3].map((by) => client.tally.submit(tally_add("ts", { by }))));
 assert.equal((await client.tally.inbox("ts")).waiting, 4);
 const worker = new Worker(client).handler(tally_add, ({ state }, { data }) => {
   if (data.by === 0) throw new Refuse("zero");
@@ -62,8 +59,8 @@ const worker = new Worker(client).handler(tally_add, ({ state }, { data }) => {
   return { n: state.n };
 });
 const running = worker.run();
-await assert.rejects(client.tally.callResult("ts", calls[2].request, wait), { name: "Refused", reason: "zero" });
-assert.deepEqual((await client.tally.call(tally_add("ts", { by: 4 }))).reply, { n: 10 });
+await assert.rejects(calls[2].result(wait), { name: "Refused", reason: "zero" });
+assert.deepEqual(await client.tally.invoke(tally_add("ts", { by: 4 })), { n: 10 });
 worker.stop();
 await running;
 await client.tally.commit("ts", new Commit().setTimer("add", { at: new Date(4e12), data: { by: 1 } }));
@@ -107,7 +104,7 @@ assert.equal((await client.tally.get("ts-slow"))?.document.n, 1);
 // @ts-expect-error: the reply is a number.
 new Worker(client).handler(tally_add, () => ({ n: "1" }));
 // @ts-expect-error: the parameter is required.
-await assert.rejects(client.tally.call(tally_add("ts", {})), { name: "InvalidDocument" });
+await assert.rejects(client.tally.invoke(tally_add("ts", {})), { name: "InvalidDocument" });
 
 // @ts-expect-error: the city is required.
 await assert.rejects(typed.patch(key, { address: { city: null } }), { name: "InvalidDocument" });
@@ -140,9 +137,7 @@ for (const entities of [await free.getMany(keys), await all(free.list({ prefix: 
 }
 assert((await client.openapi()).paths && (await client.metrics()).includes("isx_"));
 
-const gateways = (await client.cluster()).nodes.flatMap(({ url }) => url ?? []);
 for (const files of JSON.parse(process.argv[2])) {
   const options = { ...files, timeoutMs: 3_600_000 };
   await assert.rejects(new Client(options).free.post({}), { name: "CertificateError" });
-  await assert.rejects(new standalone.Client(gateways, options).free.post({}), { name: "NotApplied", message: /TLS/ });
 }

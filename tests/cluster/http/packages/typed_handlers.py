@@ -12,6 +12,6 @@ def add(tally: isx.HandlerEntity[TallyDocument], message: isx.HandlerMessage[Tal
 def mistakes(client: Client, worker: isx.Worker) -> str:
     worker.handler(tally_add)(add)
     worker.handler(tally_slow)(add)  # type: ignore[arg-type]
-    client.tally.call(tally_add("k", {"by": "1"}))  # type: ignore[typeddict-item]
-    reply = client.tally.call(tally_add("k", {"by": 1})).reply
+    client.tally.invoke(tally_add("k", {"by": "1"}))  # type: ignore[typeddict-item]
+    reply = client.tally.invoke(tally_add("k", {"by": 1}))
     return reply["n"] if reply else ""  # type: ignore[return-value]

@@ -122,7 +122,7 @@ const RESULTS: Record<string, [error: RegExp, value: unknown]> = {
   surrogate: [/lone surrogate/, "😀".slice(0, 1)],
   deep: [/more than 60 levels/, nest(61)],
   response: [/has the type Response/, new Response("")],
-  error: [/has the type Error/, [new RangeError("")]],
+  error: [/has the type RangeError/, [new RangeError("")]],
 };
 
 const unrecordable = app.workflow("unrecordable", async (flow, isStep: boolean) => {
@@ -141,6 +141,227 @@ const typed = app.workflow("typed", async (flow) =>
 
 const late = app.workflow("late", async (flow) => {
   await Promise.all([flow.signal("go"), gates.late.opened.then(() => flow.step(act, `${flow.key} foreign`))]);
+});
+
+const polling = app.workflow("polling", async (flow) => {
+  const tick = () => flow.sleep({ hours: 1 }).then(() => "tick");
+  const seen: unknown[] = [];
+  while (seen.at(-1) !== 1) seen.push(await Promise.race([flow.signal("a").then((value) => value), tick()]));
+  const kept = flow.signal("b");
+  while (seen.at(-1) !== 2) seen.push(await Promise.race([kept, tick()]));
+  // No worker has this handler.
+  return [...seen, await Promise.race([flow.call("stuck", "i", "wait"), tick()])];
+});
+
+const mailing = app.workflow("mailing", async (flow) => {
+  flow.compensate(() => flow.step(act, `${flow.key} undo`));
+  for (let number = 0; number < 10; number++) {
+    try {
+      await (flow.key === "steps" ? flow.step(block, "steps mail") : flow.sleep({ hours: 1 }));
+      await flow.step(act, `${flow.key} mail`);
+    } catch {
+      // One bad address must not stop the others.
+    }
+  }
+});
+
+app.entity("stuck", z.object({})).handler("wait", { create: true, attempts: 1 }, () => JSON.parse("{"));
+
+type Cleanup = (flow: isx.Flow, note: (what: string) => Promise<unknown>) => Promise<unknown>;
+const twice: Cleanup = async (_, note) => [await note("one"), await note("two")];
+/** What a run does that is cancelled in its wait, and the steps that it then runs. */
+const CLEANUPS: Record<string, [string[], Cleanup]> = {
+  settled: [
+    [],
+    async (flow, note) => [await Promise.allSettled([flow.signal("a"), flow.signal("b")]), await note("pay")],
+  ],
+  fallback: [
+    [],
+    async (flow, note) => {
+      try {
+        await flow.signal("a");
+      } catch {
+        await note("pay");
+      }
+    },
+  ],
+  chained: [
+    [],
+    (flow, note) =>
+      flow
+        .signal("a")
+        .catch(() => {})
+        .then(() => note("pay")),
+  ],
+  wrapped: [
+    ["undo"],
+    async (flow, note) => {
+      try {
+        await flow.signal("a");
+      } catch (cause) {
+        await note("undo");
+        throw new Error("wrapped", { cause });
+      }
+    },
+  ],
+  helper: [
+    ["one", "two"],
+    async (flow, note) => {
+      try {
+        await flow.signal("a");
+      } finally {
+        await twice(flow, note);
+      }
+    },
+  ],
+  together: [
+    ["one", "two"],
+    async (flow, note) => {
+      try {
+        await flow.signal("a");
+      } finally {
+        await Promise.all([twice(flow, note)]);
+      }
+    },
+  ],
+  callback: [
+    ["one", "two"],
+    async (flow, note) => {
+      await flow.signal("a").finally(() => twice(flow, note));
+    },
+  ],
+  returned: [["one", "two"], (flow, note) => flow.signal("a").finally(() => twice(flow, note))],
+  named: [
+    ["one", "two"],
+    async (flow, note) => {
+      const unlock = () => twice(flow, note);
+      await flow.signal("a").finally(unlock);
+    },
+  ],
+  left: [
+    ["one", "two"],
+    async (flow, note) => {
+      try {
+        try {
+          await flow.signal("a");
+        } finally {
+          await twice(flow, note);
+        }
+      } catch {
+        await note("pay");
+      }
+    },
+  ],
+  sequence: [
+    ["one", "two"],
+    async (flow, note) => {
+      try {
+        await flow.signal("a");
+      } finally {
+        await note("one").then(() => note("two"));
+      }
+    },
+  ],
+  tested: [
+    ["undo"],
+    async (flow, note) => {
+      const inner = async () => {
+        try {
+          await flow.signal("a");
+        } catch (error) {
+          if (error instanceof isx.Cancelled) await note("undo");
+          throw error;
+        }
+      };
+      return [await Promise.allSettled([inner()]), await note("pay")];
+    },
+  ],
+  passed: [
+    ["undo"],
+    async (flow, note) => {
+      const inner = async () => {
+        try {
+          await flow.signal("a");
+        } catch (error) {
+          if (error instanceof isx.Cancelled) {
+            await note("undo");
+            throw error;
+          }
+        }
+      };
+      return [await inner().catch(() => {}), await note("pay")];
+    },
+  ],
+  either: [
+    ["undo"],
+    async (flow, note) => {
+      try {
+        await flow.signal("a");
+      } catch (error) {
+        await note("undo");
+        if (flow.key) throw new isx.Refuse("no");
+        else throw error;
+      }
+    },
+  ],
+  second: [
+    ["undo"],
+    (flow, note) =>
+      flow.signal("a").then(String, async (error) => {
+        await note("undo");
+        throw error;
+      }),
+  ],
+  retried: [
+    [],
+    async (flow, note) => {
+      try {
+        await flow.signal("a");
+      } catch (error) {
+        if (await note("pay").catch(() => false)) return;
+        throw error;
+      }
+    },
+  ],
+  shielded: [["undo"], (flow, note) => flow.signal("a").catch(() => flow.shield(() => note("undo")))],
+  loop: [
+    ["unlock"],
+    async (flow, note) => {
+      for (;;) {
+        try {
+          try {
+            await flow.signal("a");
+          } finally {
+            await note("unlock");
+          }
+        } catch {
+          continue;
+        }
+      }
+    },
+  ],
+};
+const cleaned: string[] = [];
+const cleaning = app.workflow("cleaning", async (flow) =>
+  CLEANUPS[flow.key]?.[1](flow, (what) => flow.step({ name: "note" }, () => cleaned.push(what))),
+);
+
+const passing = app.workflow("passing", async (flow) => {
+  const value = () => flow.step({ name: "value" }, () => 7);
+  return [
+    await value().finally(() => flow.sleep({ seconds: 0 })),
+    await new Promise((resolve, reject) => void value().then(resolve, reject)),
+  ];
+});
+
+const hiding = app.workflow("hiding", async (flow) => {
+  const pay = async () => [
+    flow.key === "later" && (await flow.sleep({ seconds: 1 })),
+    await flow.call("stuck", flow.key, "wait"),
+  ];
+  return Promise.race([flow.key === "shielded" ? flow.shield(pay) : pay(), flow.sleep({ hours: 1 })]).then(() =>
+    flow.signal("end"),
+  );
 });
 
 let watched: WeakRef<object> | undefined;
@@ -192,6 +413,64 @@ test("the loser of a Promise.race does not consume a cancellation", async () => 
   await run.cancel();
   await assert.rejects(run.result(), isx.RunCancelled);
   assert.deepEqual(done("stale"), ["survive"]);
+});
+
+test("the loser of a Promise.race takes no signal until it is awaited again, and its call is withdrawn", async () => {
+  const run = await client.start(polling, "p");
+  await isxd.advance({ hours: 1.5 });
+  await run.signal("a", 1);
+  await isxd.advance({ hours: 1.5 });
+  await run.signal("b", 2);
+  await isxd.advance({ hours: 1.5 });
+  assert.deepEqual(await run.result(), ["tick", 1, "tick", 2, "tick"]);
+  assert.deepEqual((await client.service("stuck").inbox("i")).messages, []);
+});
+
+test("after a cancellation, only cleanup begins operations", async () => {
+  for (const [key, [steps]] of Object.entries(CLEANUPS)) {
+    const run = await client.start(cleaning, key);
+    await isxd.settle();
+    await run.cancel();
+    await assert.rejects(run.result(), isx.RunCancelled);
+    assert.deepEqual([key, cleaned.splice(0)], [key, steps]);
+  }
+  for (const key of ["fallback", "settled"])
+    assert.match(`${(await client.run(cleaning, key).status()).error}`, /; step note was not begun$/);
+});
+
+test("finally and a promise's own resolvers pass the value on", async () => {
+  assert.deepEqual(await (await client.start(passing, "p")).result(), [7, 7]);
+});
+
+test("a call that a Promise.race cannot withdraw parks the run", async () => {
+  for (const key of ["first", "later", "shielded"]) await client.start(hiding, key);
+  await isxd.advance({ hours: 2 });
+  for (const key of ["first", "later"])
+    await assert.rejects(
+      client.run(hiding, key).result(),
+      /is parked: .*cannot withdraw a call inside an async function/,
+    );
+  assert.deepEqual((await client.service("stuck").inbox("first")).messages, []);
+  assert.match(`${(await client.run(hiding, "shielded").status()).waiting}`, /signal end/);
+});
+
+test("a sender must give a generated field", () => {
+  const [own, input] = [
+    new isx.App(),
+    z.object({ id: z.string().default(() => String(Math.random())), n: z.int().default(1) }),
+  ];
+  own.workflow("order", { input }, async () => {});
+  assert.deepEqual(own.schemas().order?.match(/required/g), ["required"]);
+});
+
+test("a catch in a loop does not swallow a cancellation", async () => {
+  for (const [key, effects] of Object.entries({ sleeps: ["undo"], steps: ["mail", "undo"] })) {
+    const run = await client.start(mailing, key);
+    await until(async () => (await run.status()).waiting);
+    await run.cancel();
+    await assert.rejects(run.result(), isx.RunCancelled);
+    assert.deepEqual(done(key), effects);
+  }
 });
 
 test("the losers of a Promise.race are cancelled when the function ends", async () => {
@@ -259,7 +538,7 @@ test("a step's error is well-formed, and has its cause", async () => {
 
 test("a signal that does not fit is skipped, and reported once", async () => {
   const run = client.run(typed, "t");
-  await run.signal("n", "early");
+  await run.signal("n", "early", { early: true });
   await client.start(typed, "t");
   await isxd.settle();
   const [deadline] = `${(await run.status()).waiting}`.split(" (");

@@ -171,11 +171,12 @@ const { client } = isxd;
 
 test("a key is started once, and keeps early signals", async () => {
   const run = client.run(saga, "once");
-  for (const value of ["first", "second", "first"]) await run.signal("approve", value, { idempotencyKey: value });
+  for (const value of ["first", "second", "first"])
+    await run.signal("approve", value, { idempotencyKey: value, early: true });
   const { state, entries } = await run.status();
   assert.deepEqual([state, entries], ["pending", 2]);
   await assert.rejects(run.result({ waitSeconds: 0 }), /RunPending: saga\/once is pending/);
-  await assert.rejects(run.signal("aprove"), /no signal `aprove`/);
+  await assert.rejects(run.signal("aprove", null, { early: true }), /no signal `aprove`/);
   // @ts-expect-error The input is a string.
   await assert.rejects(client.start(saga, "once", 7), /the input does not fit the function/);
   await assert.rejects(client.start("saga", "once", 7), isx.InvalidDocument);
