@@ -5,8 +5,8 @@ import { Session } from "node:inspector";
 import { type AnyNode, parse } from "acorn";
 
 type Range = [start: number, end: number];
+type Hook = (...parts: never[]) => unknown;
 
-const OWN_FOLDER = new URL(".", import.meta.url).href;
 /** The cleanup blocks of each script, by its hash. Outer blocks come first. */
 const blocks = new Map<string, Range[]>();
 
@@ -14,12 +14,11 @@ const blocks = new Map<string, Range[]>();
 const origins = new WeakMap<Promise<unknown>, object>();
 let running: object | undefined;
 
-/** Names the outermost cleanup from which the workflow's code is calling. `skipped` frames of that code do not count. */
-export function cleanupBlock(skipped = 0): object | undefined {
+/** Names the outermost cleanup that is calling. The function that has triggered `hook` does not count. */
+export function cleanupBlock(hook?: Hook): object | undefined {
   if (running) return running;
-  const isOwn = (file: string): boolean => file.startsWith("node:") || file.startsWith(OWN_FOLDER);
-  const callers = frames().filter((frame) => !isOwn(frame.getFileName() || "node:"));
-  for (const frame of callers.slice(skipped).reverse()) {
+  const callers = frames(hook).filter((frame) => !(frame.getFileName() || "node:").startsWith("node:"));
+  for (const frame of callers.slice(hook ? 1 : 0).reverse()) {
     const [hash, at] = [frame.getScriptHash(), frame.getPosition()];
     if (!blocks.has(hash)) blocks.set(hash, blocksOf(parsed(sourceOf(hash))));
     const block = blocks.get(hash)?.find(([start, end]) => start <= at && at < end);
@@ -39,11 +38,13 @@ export const CONTINUATIONS = {
   after: (): void => (running = undefined),
 };
 
-function frames(): NodeJS.CallSite[] {
+function frames(hook: Hook | undefined): NodeJS.CallSite[] {
   const { prepareStackTrace, stackTraceLimit } = Error;
   Object.assign(Error, { prepareStackTrace: (_: Error, sites: unknown) => sites, stackTraceLimit: Infinity });
   try {
-    return new Error().stack as unknown as NodeJS.CallSite[];
+    const trace = { stack: [] };
+    Error.captureStackTrace(trace, hook);
+    return trace.stack;
   } finally {
     Object.assign(Error, { prepareStackTrace, stackTraceLimit });
   }

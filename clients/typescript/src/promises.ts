@@ -105,7 +105,7 @@ export class Microtasks {
     owners.set(promise, promises.owner);
     if (parent) follow(parent);
     // A function that awaits in its own cleanup may leave that block afterwards.
-    if (parent && promises.owner.isCancelling) setOrigin(promise, cleanupBlock(1));
+    if (parent && promises.owner.isCancelling) setOrigin(promise, cleanupBlock(this.#onPromise));
     promise.then = chainThen as typeof promise.then;
     promise.finally = chainFinally;
     this.#created.push([promises, promise]);
