@@ -708,14 +708,14 @@ fn a_queued_call_outlives_the_memory_of_requests() {
         .into(),
     );
     app.cluster.ask(1, call.clone());
-    app.cluster.passes("a", Span::secs(3_600));
+    app.cluster.passes("a", Span::secs(2 * 86_400));
     for _ in 0..6 {
         app.commit("a", json!({"patch": {}}));
     }
     app.cluster.ask(1, call.clone());
     assert_eq!(app.queued("a").len(), 1, "a call was queued twice");
     knobs::set(knobs::tiny(&["INBOX_MESSAGES_MAX"]));
-    app.cluster.passes("a", Span::secs(3_600));
+    app.cluster.passes("a", Span::secs(2 * 86_400));
     for _ in 0..6 {
         app.commit("a", json!({"patch": {}}));
     }

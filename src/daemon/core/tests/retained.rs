@@ -391,11 +391,12 @@ fn an_erasure_takes_several_steps_and_leaves_only_its_own_entry() {
 
 #[test]
 fn a_deleted_entity_is_reclaimed_only_after_its_history() {
-    let mut app = with_history(DAY_MS);
+    let mut app = with_history(3 * DAY_MS);
     let (service, after_ms) = ("campaign".to_owned(), Some(1_000));
     app.order(Order::SetRetention { service, after_ms });
     app.commit("a", json!({"delete": true}));
-    app.wait(3_600);
+    // The remembered request keeps the entity for a day.
+    app.wait(2 * 86_400);
     app.wait(10);
     let logged = app.shard().last_index();
     app.wait(10);
