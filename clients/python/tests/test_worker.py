@@ -115,9 +115,9 @@ def test_untouched_numbers_keep_their_value():
     assert outcome == {"commit": {"patch": {"a": [Decimal(number), 1]}}}
 
 
-def test_the_next_message_of_a_batch_sees_the_defaults():
-    outcomes = outcomes_of(lambda entity, _: entity.state.pop("n"), {}, {}, state='{"n": 5}, "defaults": {"n": 1}')
-    assert [outcome["reply"] for outcome in outcomes] == [5, 1]
+def test_a_batch_ends_when_a_field_is_removed():
+    outcomes = outcomes_of(lambda entity, _: entity.state.pop("n"), {}, {}, state='{"n": 5}')
+    assert outcomes == [{"commit": {"patch": {"n": None}}, "reply": 5}]
 
 
 def test_a_batch_ends_when_the_entity_is_created_or_deleted():

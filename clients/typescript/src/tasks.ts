@@ -262,15 +262,9 @@ async function attempt(
   const done = result(message, { commit: isEmpty(commit) ? undefined : commit, reply: reply ?? undefined });
   const bytes = Buffer.byteLength(done);
   if (bytes > RESULTS_BYTES) throw new RangeError(`the result has ${bytes} bytes; the limit is ${RESULTS_BYTES}`);
-  // The cluster adds the defaults to each document that it stores.
-  const added = Object.entries(commit.patch || commit.ops ? (task.defaults ?? {}) : {}).filter(
-    ([name]) => after && !Object.hasOwn(after, name),
-  );
-  return {
-    result: done,
-    state: before && after && { ...after, ...Object.fromEntries(added) },
-    isLast: entity.deleted || "put" in commit,
-  };
+  // The cluster adds the defaults of missing fields, and the next message must see them.
+  const lacksDefaults = "put" in commit || Object.keys(before ?? {}).some((name) => !Object.hasOwn(after ?? {}, name));
+  return { result: done, state: before && after, isLast: entity.deleted || lacksDefaults };
 }
 
 function result({ id, attempt }: HandlerMessage, members: JsonObject): string {

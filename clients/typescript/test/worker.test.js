@@ -246,13 +246,10 @@ test("a change of the state after a delete fails the attempt", async () => {
   assert.match(error, /after delete\(\)/);
 });
 
-test("the next message of a batch sees the defaults", async () => {
+test("a batch ends when a field is removed", async () => {
   const take = ({ state }) => [state.n, delete state.n][0];
-  const outcomes = await outcomesOf(take, [{}, {}], { state: { n: 5 }, defaults: { n: 1 } });
-  assert.deepEqual(
-    outcomes.map((outcome) => outcome.reply),
-    [5, 1],
-  );
+  const outcomes = await outcomesOf(take, [{}, {}], { state: { n: 5 } });
+  assert.deepEqual(outcomes, [{ commit: { patch: { n: null } }, reply: 5 }]);
 });
 
 test("fractions add exactly", () => {

@@ -44,5 +44,6 @@ check() {
     tar --extract --file "$archive"
     isxctl backup verify --from $1
     isxctl restore run --from $1 --yes
-    answers "${@:2}" | diff $1.txt -
+    # A restore adds its outage to each open run.
+    answers "${@:2}" | sed -E 's/,"postponed":[0-9]+//' | diff $1.txt -
 }

@@ -41,7 +41,9 @@ check() {
     tar --extract --file "$archive"
     isxctl backup verify --from pinned
     isxctl restore run --from pinned --yes
-    answers | diff answers -
+    # A restore adds its outage to each open run.
+    answers | sed -E 's/,"postponed":[0-9]+//' | diff answers -
+    says postponed isxctl entity trip get sleeping
     await 'isxctl workflow list trip --state parked -o name | grep -x parked'
     # The child is the only run that needs a worker. Its end, and both calls, must reach the parent.
     turn trip '"then":"complete","result":3'

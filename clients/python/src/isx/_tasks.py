@@ -197,10 +197,9 @@ class TaskRunner:
         after = None if entity.deleted else self._copy(entity.state)
         commit = commit_of(entity, before, after, task.defaults)
         result = _result(message, commit=commit or None, reply=reply)
-        if after is not None and ("patch" in commit or "ops" in commit):
-            # The cluster adds them to each document that it stores.
-            after = after | {name: value for name, value in (task.defaults or {}).items() if name not in after}
-        return result, None if before is None else after, entity.deleted or "put" in commit
+        # The cluster adds the defaults of missing fields, and the next message must see them.
+        lacks_defaults = "put" in commit or bool((before or {}).keys() - (after or {}).keys())
+        return result, None if before is None else after, entity.deleted or lacks_defaults
 
     async def _invoke(
         self, function: Function, entity: HandlerEntity[Any], message: LeasedMessage, timeout_seconds: float

@@ -86,7 +86,7 @@ impl ShardGroup {
         );
         let mut assignment = Assignment::from(task);
         let task = &assignment.task;
-        let needs_defaults = (task.document.is_none() || task.messages.len() > 1) && !handler.is_stateless;
+        let needs_defaults = task.document.is_none() && !handler.is_stateless;
         assignment.defaults = rules
             .schema()
             .filter(|_| needs_defaults)
