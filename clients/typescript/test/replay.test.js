@@ -20,7 +20,10 @@ function tree(draw, depth) {
 
 /** `trace` gets each result in the order in which the function sees it. */
 function programOf(root, trace) {
+  // A Promise.race of async functions refuses other calls.
+  const shieldsCalls = JSON.stringify(root).includes("Promise.race");
   return (flow) => {
+    const call = () => flow.call("a", "b", "c");
     const run = async (node) => {
       const result = await begin(node);
       trace.push([node.kind, result, flow.now().getTime()]);
@@ -33,7 +36,7 @@ function programOf(root, trace) {
       if (kind === "step") return step();
       if (kind === "sleep") return flow.sleep({ seconds: size });
       if (kind === "signal") return flow.signal("s", { timeout: { seconds: 5 * size } });
-      if (kind === "call") return flow.call("a", "b", "c");
+      if (kind === "call") return shieldsCalls ? flow.shield(call) : call();
       if (kind === "compensate") return flow.compensate(step);
       if (kind === "all" || kind === "race") return flow[kind](bodies);
       if (kind === "map") return flow.map(parts, run, { limit: 2 });
