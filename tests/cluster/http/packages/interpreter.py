@@ -137,8 +137,11 @@ async def execute(flow, program):
                 finally:
                     await run(cleanup)
             case ["tenant", name, inner]:
-                tenant.set(name)
-                return await run(inner)
+                token = tenant.set(name)
+                try:
+                    return await run(inner)
+                finally:
+                    tenant.reset(token)
             case ["code", old, new]:
                 return await run(new if IS_NEW else old)
             case ["patch", name, old, new]:
