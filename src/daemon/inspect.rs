@@ -483,7 +483,7 @@ fn config(identity: &StoreIdentity, founding: Option<&Config>) -> NodeConfig {
         conducts: false,
         requests_max: PENDING_REQUESTS_MAX,
         memory: Memory::USUAL,
-        turn_bytes: isx_state::limits::TURN_BYTES_MAX,
+        turn_work: isx_state::limits::TURN_WORK_MAX,
         log_tail_entries: LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: Span::secs(1 << 20),
         hibernation: Hibernation::USUAL,

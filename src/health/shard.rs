@@ -266,18 +266,8 @@ impl Survey {
     }
 
     /// Leaves out the node with the most broken links until none is left, and returns those nodes.
-    pub fn cut_off(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
-        let mut left_out = Vec::new();
-        loop {
-            let broken = |&node: &NodeId| nodes.iter().filter(|&&other| self.is_link_down(node, other)).count();
-            match nodes.iter().map(|node| (broken(node), *node)).max() {
-                Some((1.., worst)) => {
-                    nodes.retain(|&node| node != worst);
-                    left_out.push(worst);
-                }
-                _ => return left_out,
-            }
-        }
+    pub fn cut_off(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
+        isx_protocol::links::cut_off(nodes, |one, other| self.is_link_down(one, other))
     }
 
     /// Nodes that answered, and have more broken links than working ones. The remaining nodes are not blamed for those links.

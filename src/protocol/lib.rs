@@ -28,6 +28,7 @@ pub use self::access::trust;
 pub use self::access::{about, audit, list as access_list, token, user};
 #[doc(hidden)]
 pub use self::cluster::edit;
+pub use self::cluster::links;
 pub use self::cluster::{extension, faults, level, member, op, operator, quota, settings, shard_clock, shard_map};
 #[doc(hidden)]
 pub use self::cluster::{lanes, partial_map, routes};

@@ -177,6 +177,8 @@ rules! {
         guards_signals,
         /// A run can withdraw a call and publish fields, and an operator can retry it or end it with its children.
         controls_runs,
+        /// An entry ends when it has done a certain amount of work.
+        meters_entries,
     }
 }
 

@@ -52,7 +52,7 @@ pub fn config() -> NodeConfig {
         conducts: false,
         requests_max: limits::PENDING_REQUESTS_MAX,
         memory: Memory::USUAL,
-        turn_bytes: limits::TURN_BYTES_MAX,
+        turn_work: limits::TURN_WORK_MAX,
         log_tail_entries: limits::LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: never,
         hibernation: Hibernation::NEVER,

@@ -35,8 +35,8 @@ pub struct NodeConfig {
     pub services: Vec<ServiceConfig>,
     /// The memory for its data.
     pub memory: Memory,
-    /// Entries applied in one turn: `TURN_BYTES_MAX`, but for the simulator, whose logs are short. Unit: bytes.
-    pub turn_bytes: usize,
+    /// The [work](isx_state::work) of one turn: `TURN_WORK_MAX`, but for the simulator, whose logs are short.
+    pub turn_work: u64,
     /// Most log entries kept in memory for followers that are behind. The simulator makes it small, so that snapshots are
     /// frequent.
     pub log_tail_entries: usize,

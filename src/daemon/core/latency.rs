@@ -1,4 +1,5 @@
 //! How long something took over the last few seconds, in counts by size: no floats, a kilobyte, the same on every run.
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::message::WriteLatency;
 use isx_state::time::{Span, Time};
 
@@ -33,7 +34,13 @@ impl Latencies {
         self.now[bucket_of(took.0 / 1_000)] += 1;
     }
 
-    /// What ninety-nine of a hundred stayed below, and how many there were.
+    /// Counts one for each caller among the waiters.
+    pub(crate) fn add_callers(&mut self, now: Time, took: Span, waiters: &[Waiting]) {
+        let is_caller = |waiting: &&Waiting| matches!(waiting.waiter, Waiter::Client { .. } | Waiter::Peer { .. });
+        waiters.iter().filter(is_caller).for_each(|_| self.add(now, took));
+    }
+
+    /// What ninety-nine of a hundred stayed below, and how many there were. The two slowest never count.
     pub fn p99(&mut self, now: Time) -> WriteLatency {
         self.turn(now);
         let counts = || {
@@ -43,7 +50,7 @@ impl Latencies {
                 .map(|(a, b)| u64::from(*a) + u64::from(*b))
         };
         let count: u64 = counts().sum();
-        let mut above = count / 100;
+        let mut above = (count / 100).max(2);
         let mut p99_us = 0;
         for (bucket, held) in counts().enumerate().rev() {
             if held > above {
@@ -52,7 +59,11 @@ impl Latencies {
             }
             above -= held;
         }
-        WriteLatency { p99_us, count }
+        WriteLatency {
+            p99_us,
+            count,
+            normal_us: 0,
+        }
     }
 
     fn turn(&mut self, now: Time) {
@@ -108,6 +119,6 @@ mod tests {
         }
         let seen = latencies.p99(at(2_500));
         assert!((40_000..45_000).contains(&seen.p99_us), "{seen:?}");
-        assert_eq!(latencies.p99(at(10_000)), WriteLatency { p99_us: 0, count: 0 });
+        assert_eq!(latencies.p99(at(10_000)), WriteLatency::default());
     }
 }

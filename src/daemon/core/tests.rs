@@ -223,7 +223,7 @@ fn config(founder: &NodeInfo, founders: &[NodeInfo], conducts: bool) -> NodeConf
         conducts,
         requests_max: isx_state::limits::PENDING_REQUESTS_MAX,
         memory: isx_state::memory::Memory::of(16 << 30),
-        turn_bytes: isx_state::limits::TURN_BYTES_MAX,
+        turn_work: isx_state::limits::TURN_WORK_MAX,
         log_tail_entries: isx_state::limits::LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: Span::secs(5),
         hibernation: Hibernation::NEVER,

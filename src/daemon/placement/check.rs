@@ -64,6 +64,10 @@ pub fn ok_to_stop(view: &ClusterView, nodes: &[NodeId]) -> Result<(), Vec<Blocke
             ),
             next,
         });
+        blockers.extend(
+            view.broken_link_of(shard)
+                .map(|(one, other)| Blocker::broken_link(one, other)),
+        );
     }
     if blockers.is_empty() { Ok(()) } else { Err(blockers) }
 }

@@ -65,13 +65,19 @@ impl<'v> Quorum<'v> {
             good: 0,
             zones: Vec::new(),
         };
-        for replica in shard.replicas.iter().filter(|r| r.role == ReplicaRole::Voter) {
-            quorum.voters += 1;
-            let Some(node) = view.node(replica.node) else { continue };
-            let is_there = node.health == Health::Up && node.membership != Membership::Gone;
-            if !is_there || !replica.is_caught_up || stopped.contains(&node.id) {
-                continue;
-            }
+        let voters = shard
+            .replicas
+            .iter()
+            .filter(|replica| replica.role == ReplicaRole::Voter);
+        quorum.voters = voters.clone().count() as u32;
+        let good = voters
+            .filter(|voter| voter.is_caught_up)
+            .filter_map(|voter| view.node(voter.node))
+            .filter(|node| {
+                node.health == Health::Up && node.membership != Membership::Gone && !stopped.contains(&node.id)
+            });
+        let cut_off = view.cut_off(good.clone().map(|node| node.id));
+        for node in good.filter(|node| !cut_off.contains(&node.id)) {
             quorum.good += 1;
             match quorum.zones.iter_mut().find(|(zone, _)| *zone == node.zone) {
                 Some((_, count)) => *count += 1,

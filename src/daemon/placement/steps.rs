@@ -213,6 +213,8 @@ pub enum BlockCode {
     NoSuchNode,
     /// A shard has more copies than the planner handles.
     TooManyCopies,
+    /// Two running nodes do not reach each other.
+    LinkDown,
 }
 
 impl fmt::Display for BlockCode {
@@ -229,6 +231,7 @@ impl fmt::Display for BlockCode {
             Self::HotEntity => "HOT_ENTITY",
             Self::NoSuchNode => "NO_SUCH_NODE",
             Self::TooManyCopies => "TOO_MANY_COPIES",
+            Self::LinkDown => "LINK_DOWN",
         })
     }
 }
@@ -246,6 +249,20 @@ pub struct Blocker {
     pub text: String,
     /// Commands that help.
     pub next: Vec<String>,
+}
+
+impl Blocker {
+    /// Names a broken link.
+    pub fn broken_link(one: NodeId, other: NodeId) -> Self {
+        let (one, other) = (one.min(other), one.max(other));
+        Self {
+            code: BlockCode::LinkDown,
+            object: one.to_string(),
+            shards: 0,
+            text: format!("{one} and {other} are running, but the link between them is broken"),
+            next: vec![format!("allow UDP in both directions between {one} and {other}")],
+        }
+    }
 }
 
 /// What a plan is to see to.

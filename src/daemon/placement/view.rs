@@ -63,6 +63,8 @@ pub struct NodeView {
     pub maintenance: bool,
     /// How well its disk is.
     pub disk: DiskHealth,
+    /// The running nodes that it does not reach.
+    pub broken_links: Vec<NodeId>,
     /// Size of its disk. Unit: bytes.
     pub disk_total: u64,
     /// Used on its disk, by whomever. Unit: bytes.
@@ -81,6 +83,7 @@ impl NodeView {
             intent: Intent::Stay,
             maintenance: false,
             disk: DiskHealth::default(),
+            broken_links: Vec::new(),
             disk_total,
             disk_used: disk_total / 200,
         }
@@ -109,7 +112,7 @@ impl NodeView {
 
     /// Whether it may be asked to lead.
     pub fn may_lead(&self) -> bool {
-        self.takes_part() && self.disk.is_well()
+        self.takes_part() && self.disk.is_well() && self.broken_links.is_empty()
     }
 
     fn takes_part(&self) -> bool {
@@ -281,6 +284,27 @@ impl ClusterView {
     /// The member with this id.
     pub fn node(&self, id: NodeId) -> Option<&NodeView> {
         self.node_index(id).map(|at| &self.nodes[at])
+    }
+
+    /// Whether either of two nodes fails to reach the other, although both run.
+    pub fn is_link_broken(&self, one: NodeId, other: NodeId) -> bool {
+        let lacks = |from, to| self.node(from).is_some_and(|node| node.broken_links.contains(&to));
+        lacks(one, other) || lacks(other, one)
+    }
+
+    /// Those of these voters that do not count towards a majority, because of broken links among them.
+    pub(crate) fn cut_off(&self, voters: impl Iterator<Item = NodeId> + Clone) -> Vec<NodeId> {
+        let has_broken_link = |id| self.node(id).is_some_and(|node| !node.broken_links.is_empty());
+        match voters.clone().any(has_broken_link) {
+            true => isx_protocol::links::cut_off(voters.collect(), |one, other| self.is_link_broken(one, other)),
+            false => Vec::new(),
+        }
+    }
+
+    /// A broken link at one of a shard's replicas.
+    pub(crate) fn broken_link_of(&self, shard: &ShardView) -> Option<(NodeId, NodeId)> {
+        let mut nodes = shard.replicas.iter().filter_map(|replica| self.node(replica.node));
+        nodes.find_map(|node| Some((node.id, *node.broken_links.first()?)))
     }
 
     /// Where the member with this id is in `nodes`.

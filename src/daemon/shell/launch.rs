@@ -19,7 +19,7 @@ use isx_core::node::{Hibernation, Node, NodeConfig};
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::NodeInfo;
 use isx_state::limits::{
-    CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_BYTES_MAX, UNSEAL_AFTER,
+    CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_WORK_MAX, UNSEAL_AFTER,
     VERIFY_EVERY,
 };
 use isx_state::time::Span;
@@ -94,7 +94,7 @@ pub(super) fn launch(
         conducts: true,
         requests_max: PENDING_REQUESTS_MAX,
         memory: host.lanes.plan.memory_per_lane(),
-        turn_bytes: TURN_BYTES_MAX,
+        turn_work: TURN_WORK_MAX,
         log_tail_entries: machine.log_tail_entries(),
         checkpoint_every: Span::millis(CHECKPOINT_EVERY.as_millis() + CHECKPOINT_STAGGER_MS * u64::from(id.lane())),
         hibernation: Hibernation::USUAL,

@@ -1,7 +1,7 @@
 //! What goes wrong in a run, drawn from its seed: first which kinds of fault it has (some runs have one kind only, so
 //! that none hides another), then when, where and for how long. Most are aimed at nodes that lead something.
 use isx_core::node::Hibernation;
-use isx_state::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, TURN_BYTES_MAX, UNSEAL_AFTER};
+use isx_state::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, TURN_WORK_MAX, UNSEAL_AFTER};
 use isx_state::time::Span;
 
 use super::network::Weather;
@@ -175,7 +175,7 @@ pub struct Plan {
     /// Processes die in these, in turn, whenever they come there.
     pub windows: Vec<Window>,
     /// Entries that a node applies in one turn: with few, a start takes many turns. Unit: bytes.
-    pub turn_bytes: usize,
+    pub turn_work: u64,
     /// How often a node makes a checkpoint: often makes many runs and merges, seldom makes long logs.
     pub checkpoint_every: Span,
     /// Writes that are held up for seconds, and answered writes that come again. Unit: per mille.
@@ -221,7 +221,7 @@ impl Plan {
             lost_replies: 0,
             requests_max: PENDING_REQUESTS_MAX,
             windows: Vec::new(),
-            turn_bytes: TURN_BYTES_MAX,
+            turn_work: TURN_WORK_MAX,
             checkpoint_every: Span::secs(5),
             late_requests: 0,
             knobs: 0,
@@ -289,7 +289,7 @@ impl Plan {
             .flat_map(|&kind| std::iter::repeat_n(kind, [1, 1, 2, 5][rng.usize(..4)]));
         Self {
             kinds: weighted.collect(),
-            turn_bytes: [600, 4_000, TURN_BYTES_MAX][rng.usize(..3)],
+            turn_work: [25_000, 160_000, TURN_WORK_MAX][rng.usize(..3)],
             checkpoint_every: Span::millis([300, 1_000, 5_000, 60_000][rng.usize(..4)]),
             late_requests: [0, 30, 200][rng.usize(..3)],
             knobs: [0, rng.u64(..), rng.u64(..), isx_state::knobs::TINY][rng.usize(..4)],

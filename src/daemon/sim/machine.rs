@@ -34,6 +34,8 @@ pub(super) struct Machine {
     pub was_stopped: bool,
     /// How long one round of steps takes at most.
     pub round_max: Span,
+    /// How long it takes for a unit of [work](isx_state::work).
+    pub ns_per_work: u64,
     pub disk: DiskManner,
     /// The window in which its process dies, and what is left until then.
     pub dies: Option<(Window, Phase)>,

@@ -386,4 +386,19 @@ impl Command {
             Command::Acknowledge(all) => all.iter().map(|known| known.from.0.len() + known.to.0.len() + 16).sum(),
         }
     }
+
+    /// The [work](crate::work) of applying it, as far as the command shows that.
+    pub fn work(&self) -> u64 {
+        let items = match self {
+            Command::Deliver(parcels) => parcels.len(),
+            Command::Acknowledge(all) => all.len(),
+            Command::Due(timers) => timers.len(),
+            Command::Tick(ticks) => ticks.len(),
+            Command::Job(batch) => batch.items.len(),
+            Command::Load { rows, .. } => rows.len(),
+            Command::Reclaim { rows, .. } => rows.len(),
+            _ => 1,
+        };
+        items as u64 * crate::work::ITEM + self.size() as u64 * crate::work::COMMAND_BYTE
+    }
 }

@@ -36,7 +36,8 @@ knobs! {
     head_requests_max: usize = HEAD_REQUESTS_MAX, 2, 16;
     head_versions_max: usize = HEAD_VERSIONS_MAX, 2, 32;
     made_bytes_max: usize = MADE_BYTES_MAX, 2_000, MADE_BYTES_MAX;
-    proposed_made_bytes_max: u64 = PROPOSED_MADE_BYTES_MAX, 500, 1 << 40;
+    work_ahead_max: u64 = WORK_AHEAD_MAX, 200_000, 1 << 50;
+    entry_work_max: u64 = ENTRY_WORK_MAX, 20_000, ENTRY_WORK_MAX;
     changes_kept_max: usize = CHANGES_KEPT_MAX, 4, 1 << 20;
     change_floors_max: usize = CHANGE_FLOORS_MAX, 1, 1_024;
     look_rows_max: usize = LOOK_ROWS_MAX, 8, 1 << 20;

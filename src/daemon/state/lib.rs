@@ -34,3 +34,4 @@ pub mod stored;
 #[cfg(any(test, feature = "planted"))]
 pub mod testing;
 pub mod time;
+pub mod work;

@@ -30,11 +30,10 @@ pub const APPEND_BYTES_MAX: u64 = 1 << 20;
 pub const INFLIGHT_APPENDS_MAX: usize = 64;
 /// Raft's `max_uncommitted_size`: a leader that can't commit stops accepting. Unit: bytes.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
-/// Entries applied from one ready. Unit: bytes.
-pub const APPLY_BYTES_MAX: u64 = TURN_BYTES_MAX as u64 / 2;
-/// Entries applied in one turn, with what comes behind in the next: in between a node answers its peers, even when it has just started
-/// and has minutes of work to catch up with. Unit: bytes.
-pub const TURN_BYTES_MAX: usize = 96 << 10;
+/// A turn applies no further entry after this much [work](crate::work). Between turns, a node answers its peers and readers.
+pub const TURN_WORK_MAX: u64 = 4_000_000;
+/// An entry begins no further write, message or timer after this much work. Leaders aim at a quarter of it.
+pub const ENTRY_WORK_MAX: u64 = 8_000_000;
 /// Log that a leader keeps in memory for followers that are behind; one further behind gets a snapshot. Unit: bytes.
 pub const LOG_TAIL_BYTES_MAX: usize = 16 << 20;
 /// Log kept in memory per replica for a follower that is getting a snapshot, which may take minutes. Unit: bytes.
@@ -121,9 +120,8 @@ pub const UNSEAL_AFTER: Span = Span::secs(5);
 pub const EPOCHS_AHEAD_MAX: u64 = 65_536;
 /// Messages that cause one another. Unit: messages.
 pub const MESSAGE_DEPTH_MAX: u8 = 16;
-/// What the entries that a leader has proposed and not applied may write, as far as that can be told beforehand: patches of
-/// large documents are small in the log. Beyond it the leader is busy. Unit: bytes.
-pub const PROPOSED_MADE_BYTES_MAX: u64 = 128 << 20;
+/// The work that a leader may have taken on and not applied. One caller gets half of it.
+pub const WORK_AHEAD_MAX: u64 = 250_000_000;
 /// Versions of which an entity remembers when and how they were made, the current one included. About 8 to 22 bytes each, in the
 /// row that every write writes anew. Unit: versions.
 pub const HEAD_VERSIONS_MAX: usize = 8;
@@ -176,8 +174,7 @@ const _: () = assert!(CAUGHT_UP_WITHIN < LOG_TAIL_ENTRIES_MAX as u64);
 const _: () = assert!(ENTRY_BYTES_MAX < LOG_TAIL_BYTES_MAX && LOG_TAIL_BYTES_MAX < FOLLOWED_LOG_BYTES_MAX);
 // A checkpoint is due, also on the node that waits longest for it, before leaders refuse writes for want of one.
 const _: () = assert!(LEAST.memtable() * (7 + CHECKPOINT_STAGGER) / 8 < LEAST.memtable_max());
-// The largest change may be proposed.
-const _: () = assert!(MADE_BYTES_MAX as u64 <= PROPOSED_MADE_BYTES_MAX);
+
 // An answer ends behind the row that goes beyond its bound.
 const _: () = assert!(LOOK_BYTES_MAX + 2 * DOCUMENT_BYTES_MAX < FRAME_BYTES_MAX);
 // The request that made the current version stays when another one has to go.

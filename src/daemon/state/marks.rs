@@ -28,8 +28,8 @@ marks! {
     WriterAtDestroyedReplica,
     /// Another leader's entry takes the place of a proposed one.
     EntryLost,
-    /// A written-off replica meets an entry again after a restart.
-    ShapeAppliedBefore,
+
+
     /// An entry needs a damaged row.
     DamageInApply,
     /// A write is applied behind a seal.

@@ -67,6 +67,14 @@ pub trait State {
     /// Keys and values put since `begin`. Unit: bytes.
     fn made(&self) -> usize;
 
+    /// Counts [work](crate::work) that the rows do not show, such as a search by many single reads.
+    fn charge(&self, _work: u64) {}
+
+    /// Whether the entry has done as much work as it may, so that it must leave out its next item.
+    fn is_spent(&self) -> bool {
+        false
+    }
+
     /// What was put since `begin` stays.
     fn commit(&mut self);
 

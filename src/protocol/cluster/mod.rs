@@ -4,6 +4,7 @@ pub mod extension;
 pub mod faults;
 pub mod lanes;
 pub mod level;
+pub mod links;
 pub mod member;
 pub mod op;
 pub mod operator;

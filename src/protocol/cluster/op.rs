@@ -510,7 +510,7 @@ pub struct Settings {
     pub cooldown_ms: u64,
     /// How fast copies are made where the operation does not say.
     pub pace: Pace,
-    /// Copies slow down while writes take longer than this (p99), 0: never. Unit: us.
+    /// Copies slow down while writes take longer than this (p99); 0: much longer than usual. Unit: us.
     pub protect_p99_us: u64,
     /// Spread copies and leaderships without being asked.
     pub auto_rebalance: bool,
@@ -522,7 +522,7 @@ impl Settings {
     /// Names and values, as operators read and type them.
     pub fn rows(&self) -> [(&'static str, String); 8] {
         let protect_p99 = match self.protect_p99_us {
-            0 => "off".to_owned(),
+            0 => "auto".to_owned(),
             us => format!("{} ms", us.div_ceil(1_000)),
         };
         [

@@ -125,6 +125,9 @@ pub const FORM: Form = Form {
         Added::optional("Usage", "", &["history_samples"]),
         Added::optional("QuotaStatus", "", &["history_cuts"]),
         Added::optional("Joined", "", &["gateway"]),
+        Added::optional("Report", "", &["reach"]),
+        Added::optional("WriteLatency", "", &["normal_us"]),
+        Added::optional("CopyRules", "", &["is_healing"]),
     ],
 };
 

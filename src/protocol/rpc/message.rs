@@ -305,6 +305,18 @@ pub struct Report {
     pub disk: DiskHealth,
     /// Whether it holds the authority's key.
     pub signs: bool,
+    /// Which peers it does not reach.
+    #[serde(default)]
+    pub reach: Option<Reach>,
+}
+
+/// The peers from which a node gets no answers.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Reach {
+    /// All of those that it watches.
+    pub unreached: Vec<NodeId>,
+    /// Those of them that other nodes do reach.
+    pub broken: Vec<NodeId>,
 }
 
 /// An entry of a shard's log that a copy can't apply.
@@ -343,6 +355,9 @@ pub struct WriteLatency {
     pub p99_us: u64,
     /// How many there were.
     pub count: u64,
+    /// The usual p99 of the last minutes; 0 if unknown. Unit: us.
+    #[serde(default)]
+    pub normal_us: u64,
 }
 
 /// How fast copies are made, and what they must leave alone.
@@ -350,8 +365,11 @@ pub struct WriteLatency {
 pub struct CopyRules {
     /// The fastest that is asked for.
     pub pace: Pace,
-    /// Copies slow down while writes take longer than this, 0: never. Unit: us.
+    /// Copies slow down while writes take longer than this; 0: much longer than usual. Unit: us.
     pub protect_p99_us: u64,
+    /// Lost replicas are being replaced, which must not be starved.
+    #[serde(default)]
+    pub is_healing: bool,
 }
 
 /// A copy on its way.

@@ -298,7 +298,7 @@ fn config(info: &NodeInfo, founders: &[NodeInfo]) -> NodeConfig {
         conducts: true,
         requests_max: limits::PENDING_REQUESTS_MAX,
         memory: Memory::USUAL,
-        turn_bytes: limits::TURN_BYTES_MAX,
+        turn_work: limits::TURN_WORK_MAX,
         log_tail_entries: limits::LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: limits::CHECKPOINT_EVERY,
         hibernation: Hibernation::USUAL,

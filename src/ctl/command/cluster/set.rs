@@ -30,7 +30,7 @@ pub struct SettingArgs {
     /// Default rate limit for replica moves
     #[arg(long, value_enum)]
     pace: Option<PaceArg>,
-    /// Throttle replica moves while p99 write latency exceeds this; 0 disables throttling
+    /// Throttle replica moves while p99 write latency exceeds this; 0 means twice the usual p99
     #[arg(long, value_parser = within(PROTECT_P99), value_name = "SPAN")]
     protect_p99: Option<Duration>,
     /// Enable or disable automatic shard splits and merges

@@ -158,6 +158,13 @@ fn node_of(cluster: &Cluster, node: &NodeInfo, is_isolated: bool) -> NodeView {
             is_short: has(&[WaitCode::DiskShort, WaitCode::DiskFull]),
         },
         disk_used: total.saturating_sub(free),
+        broken_links: Vec::from_iter(
+            cluster
+                .answered
+                .keys()
+                .copied()
+                .filter(|&other| is_up && cluster.is_link_down(node.id, other)),
+        ),
         ..NodeView::up(node.id, &node.zone, total)
     }
 }

@@ -285,7 +285,7 @@ impl Disks {
     /// Nodes that can lead in this one's place, because its disk is not well.
     pub(crate) fn successors(&self, peers: &Peers, now: Time) -> BTreeSet<NodeId> {
         let mut well = self.well(peers, now);
-        well.retain(|&node| self.is_proven(node));
+        well.retain(|&node| self.is_proven(node) && peers.reaches.broken_at(node).is_empty());
         well
     }
 

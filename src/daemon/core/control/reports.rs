@@ -136,13 +136,14 @@ impl Control {
             news: group.shards.news(&group.cluster.registry, group.checkpoint.persisted()),
             sealed: group.shards.sealed_here(),
             blocked: blocked::here(&group.shards),
-            writes: group.cluster.peers.copies.own_writes(now),
+            writes: group.cluster.peers.copies.own_writes(),
             copy_rate: group.cluster.peers.copies.rate(),
             copies: group.wanted_copies(),
             load: None,
             key: group.config.key,
             disk: group.cluster.disks.health(now),
             signs: group.config.signs,
+            reach: Some(group.cluster.peers.reaches.own().clone()),
         }
     }
 
@@ -164,8 +165,10 @@ impl Control {
         if group.cluster.peers.reported(from, report, group.clock.now) {
             group.requests.wake_waiting();
         }
-        if group.cluster.disks.told(group.clock.now, from, report.disk) {
-            self.conductor.disks_changed();
+        if group.cluster.disks.told(group.clock.now, from, report.disk)
+            | group.cluster.peers.reach_reported(from, report)
+        {
+            self.conductor.fitness_changed();
         }
         if let Some(load) = &report.load {
             self.conductor.load_reported(from, load.clone());

@@ -27,11 +27,7 @@ impl ShardGroup {
         effects: &mut Effects,
     ) -> Result<(), StateError> {
         let shard = replica.shard.id;
-        if committed.index <= replica.reached() {
-            reached(Mark::ShapeAppliedBefore);
-            // Its shape was applied before a restart, and is in the meta.
-            return Ok(());
-        }
+
         let (ours, lost) = replica.take_proposed(committed.index, committed.term);
         for waiting in lost {
             reached(Mark::EntryLost);
@@ -94,7 +90,14 @@ impl ShardGroup {
             accepts_relay: self.config.tells_messages,
             others: &self.shards,
         };
-        let (Applied { answers, consequences }, transaction) = apply::apply(shard, entry, host, state)?;
+        let (
+            Applied {
+                answers,
+                consequences,
+                work,
+            },
+            transaction,
+        ) = apply::apply(shard, entry, host, state)?;
         let effects_before = effects.len();
         // A panic in the node's own lists would also repeat on every replica, and after every restart.
         let followed = transaction.guard(|| {
@@ -107,6 +110,8 @@ impl ShardGroup {
             effects.truncate(effects_before);
             return Err(transaction.abort(error, replica, state));
         }
+        self.shards.spent += work.spent;
+        replica.learn_work(entry.index, work);
         self.checkpoint.made(transaction.commit(state) as u64);
         self.journals.clock.raise(replica.stamp());
         Ok(answers)
@@ -215,15 +220,15 @@ impl ShardGroup {
         if self.shards.condemned.contains_key(&shard) {
             return Ok(());
         }
-        // Each call applies a bounded number of bytes, and the committed part of the log has an end.
+        // Each call applies a bounded amount of work, and the committed part of the log has an end.
         loop {
             let Some(mut replica) = self.shards.replicas.remove(&shard) else {
                 return Ok(());
             };
-            let before = self.shards.applied_bytes;
-            let result = self.settle_replica(&mut replica, seq, batch, state, effects);
-            // Not by its index: a replica whose rows are written off first passes over entries that it has applied before.
-            let is_done = self.shards.applied_bytes == before;
+            let before = self.shards.spent;
+            let result = self.settle_replica(&mut replica, (seq, true), batch, state, effects);
+
+            let is_done = self.shards.spent == before;
             self.put_back(replica);
             result?;
             if is_done {

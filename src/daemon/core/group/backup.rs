@@ -217,7 +217,7 @@ impl ShardGroup {
             }
         };
         let replica = self.shards.replicas.get_mut(&shard).ok_or_else(not_leader)?;
-        replica.propose_making(command.size() as u64, command, waiting);
+        replica.propose(command, waiting);
         self.touch(shard);
         Ok(None)
     }
@@ -236,10 +236,14 @@ impl ShardGroup {
                 format!("the disks of {shard} are nearly full"),
             ));
         }
-        if self.checkpoint.is_full(self.config.memory) || !replica.may_make(bytes as u64) {
-            return Err(later(Code::Busy, format!("{shard} is still writing earlier records")));
-        }
-        Ok(())
+        let work = bytes as u64 * isx_state::work::COMMAND_BYTE;
+        self.admit(
+            replica,
+            crate::replica::budget::Cost {
+                work,
+                ..Default::default()
+            },
+        )
     }
 
     /// Answers probes and cuts. Nothing may be applied between this and the driver's taking of the views.

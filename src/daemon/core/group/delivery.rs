@@ -6,11 +6,12 @@ use crate::group::messages::BATCH_TIMEOUT;
 use crate::group::messages::deliver;
 use crate::group::shards::freeze;
 use crate::replica::Replica;
+use crate::replica::budget::Cost;
 use crate::turn::turn;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::Position;
-use isx_protocol::parcel::{Content, Parcel};
+use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::Response;
 use isx_protocol::schema::index;
 use isx_state::command::Command;
@@ -19,6 +20,7 @@ use isx_state::entity::messages::inbox::{adds_data, adds_work};
 use isx_state::entity::write::effects::Rules;
 use isx_state::limits::PENDING_REQUESTS_MAX;
 use isx_state::rows::{State, StateError};
+use isx_state::work;
 
 impl ShardGroup {
     // --- messages between entities -----------------------------------------------------------------------------
@@ -155,7 +157,28 @@ impl ShardGroup {
             self.messages.finish_later(shard, waiting, arrived.proposed);
             return Ok(());
         }
-        self.shards.propose(shard, Command::Deliver(arrived.proposed), waiting);
+        self.propose_parcels(shard, arrived.proposed, waiting, effects);
         Ok(())
+    }
+
+    /// Makes each command fit an entry. The parcels for which the leader is too far behind stay with their senders.
+    fn propose_parcels(&mut self, shard: ShardId, parcels: Vec<Parcel>, waiting: Waiting, effects: &mut Effects) {
+        let rivals = self.shards.behind.saturating_sub(1);
+        let Some(replica) = self.shards.replicas.get_mut(&shard) else {
+            return;
+        };
+        let (count, mut parcels) = (replica.items_per_entry(work::ITEM), parcels.into_iter());
+        let cost = Cost {
+            work: count.min(parcels.len()) as u64 * work::ITEM,
+            ..Cost::default()
+        };
+        while parcels.len() > 0 && replica.admit(cost, rivals).is_ok() {
+            replica.propose(Command::Deliver(parcels.by_ref().take(count).collect()), waiting);
+        }
+        self.touch(shard);
+        if parcels.len() > 0 {
+            let receipts = parcels.map(|parcel| (parcel.slot, Receipt::Crowded));
+            self.reply(waiting, Response::Receipts(receipts.collect()), None, None, effects);
+        }
     }
 }

@@ -4,6 +4,7 @@ use crate::cluster::clockwork::{COUNT_EVERY, EXPIRE_EVERY, is_due};
 use crate::effect::Effects;
 use crate::group::integrity::blocked;
 use crate::turn::turn;
+use isx_protocol::op::Intent;
 use isx_state::stored::LogBatch;
 
 use super::ShardGroup;
@@ -32,6 +33,38 @@ impl ShardGroup {
             let led = led.copied().collect();
             self.shards.hand_over(led, &successors, now);
         }
+    }
+
+    pub(crate) fn measure_writes(&mut self) {
+        let awake = self
+            .shards
+            .watch
+            .awake
+            .iter()
+            .filter_map(|shard| self.shards.replicas.get(shard));
+        let waiting = awake.flat_map(|replica| replica.unanswered_writes());
+        self.cluster.peers.copies.tend(waiting, self.clock.now);
+    }
+
+    /// Finds this node's broken links, and hands its leaderships to nodes that have fewer. Returns whether the links have changed.
+    pub(crate) fn find_broken_links(&mut self) -> bool {
+        let (now, cluster) = (self.clock.now, &mut self.cluster);
+        let is_news = cluster.peers.renew_reach(self.config.node, &cluster.map, now);
+        let (reaches, map) = (&cluster.peers.reaches, &cluster.map);
+        if !reaches.own().broken.is_empty() {
+            let mut successors = cluster.disks.well(&cluster.peers, now);
+            successors.retain(|&peer| {
+                let stays = map
+                    .nodes
+                    .get(&peer)
+                    .is_some_and(|info| info.overlay.intent == Intent::Stay && info.stays());
+                stays
+                    && !reaches.own().unreached.contains(&peer)
+                    && reaches.broken_at(peer).len() < reaches.own().broken.len()
+            });
+            self.shards.hand_over_all(&successors, now);
+        }
+        is_news
     }
 
     /// Notices silent peers, and wakes the replicas that have to act.

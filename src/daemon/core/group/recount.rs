@@ -4,12 +4,12 @@ use crate::effect::Effects;
 use isx_state::rows::{State, StateError};
 use isx_state::shard::recount::ROW_COST;
 
-/// A tick scans this many times the bytes that a turn may apply: about 700 entities of 300 bytes.
-const TURNS: usize = 4;
+/// A tick scans a byte for so much of the work that a turn may do: about 700 entities of 300 bytes.
+const WORK_PER_BYTE: u64 = 10;
 
 impl ShardGroup {
     pub(crate) fn recount(&mut self, state: &dyn State, effects: &mut Effects) {
-        let mut budget = self.config.turn_bytes.saturating_mul(TURNS);
+        let mut budget = self.config.turn_work.div_ceil(WORK_PER_BYTE) as usize;
         // A replica that is passed over joins the list again when it has next settled.
         while budget > 0
             && let Some(shard) = self.shards.recounts.pop_first()

@@ -167,7 +167,7 @@ impl ShardGroup {
 
     /// A turn that begins with this shard, so that its bound can't leave the shard out.
     fn settle_first(&mut self, shard: ShardId, state: &mut dyn State, effects: &mut Effects) {
-        (self.shards.applied_bytes, self.shards.left_at) = (0, shard);
+        (self.shards.spent, self.shards.left_at) = (0, shard);
         self.settle_replicas(state, effects);
     }
 

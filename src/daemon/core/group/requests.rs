@@ -8,6 +8,7 @@ use crate::group::request::route::{Route, Router};
 use crate::group::request::{Asked, admit, intake};
 use crate::group::shards::{closing, freeze, membership, merge, seal};
 use crate::replica::Replica;
+use crate::replica::budget::{Caller, Cost};
 use crate::replica::{Read, not_leader};
 use crate::shares::Held;
 use crate::turn::turn;
@@ -533,25 +534,58 @@ impl ShardGroup {
             return self.read_here(shard, waiting, Request::write(write, None), state, effects);
         }
         let names_user = self.propose_history_setting(shard);
-        let Some(replica) = self.shards.replicas.get_mut(&shard) else {
+        let Some(replica) = self.shards.replicas.get(&shard) else {
             return;
         };
-        let made = intake::made_by(&write, replica.order(), state);
-        if self.checkpoint.is_full(self.config.memory) || !replica.may_make(made) {
-            reached(Mark::LeaderIsBusy);
-            let text = format!("{shard} has as much to write as it may keep in memory; nothing was done");
-            let mut error = WireError::new(Code::Busy, text);
-            error.retry_after_ms = 100;
-            return self.reply(waiting, Response::Error(error), None, None, effects);
-        }
+        let (caller, head_bytes) = (
+            Caller::named(&principal.name),
+            intake::head_bytes(&write, replica.order(), state),
+        );
         let command = Command::Write(WriteCommand {
             write,
             trace,
             has_chosen_id,
             user: names_user.then_some(principal.name),
         });
-        replica.propose_making(made, command, waiting);
-        self.touch(shard);
+        let work = command.work() + 2 * head_bytes;
+        self.propose_if_admitted(shard, Cost { caller, work }, command, waiting, effects);
+    }
+
+    /// Refuses a command for which the leader has no memory or no time at the moment.
+    pub(super) fn admit(&self, replica: &Replica, cost: Cost) -> Result<(), WireError> {
+        if self.checkpoint.is_full(self.config.memory) {
+            let text = format!(
+                "{} has as much to write as it may keep in memory; nothing was done",
+                replica.shard.id
+            );
+            return Err(WireError {
+                retry_after_ms: 100,
+                ..WireError::new(Code::Busy, text)
+            });
+        }
+        replica.admit(cost, self.shards.behind.saturating_sub(1))
+    }
+
+    fn propose_if_admitted(
+        &mut self,
+        shard: ShardId,
+        cost: Cost,
+        command: Command,
+        waiting: Waiting,
+        effects: &mut Effects,
+    ) {
+        if let Some(Err(error)) = self
+            .shards
+            .replicas
+            .get(&shard)
+            .map(|replica| self.admit(replica, cost))
+        {
+            return self.reply(waiting, Response::Error(error), None, None, effects);
+        }
+        if let Some(replica) = self.shards.replicas.get_mut(&shard) {
+            replica.propose_costing(cost, command, waiting);
+            self.touch(shard);
+        }
     }
 
     /// Proposes a job's batch, unless the leader would refuse such writes from a client.
@@ -561,19 +595,13 @@ impl ShardGroup {
             .replicas
             .get(&shard)
             .and_then(|replica| self.takes_no(&batch.sample(), replica));
-        let is_full = self.checkpoint.is_full(self.config.memory);
-        if let Some(error) = refusal.or_else(|| {
-            is_full.then(|| {
-                WireError::new(
-                    Code::Busy,
-                    format!("{shard} has as much to write as it may keep in memory"),
-                )
-            })
-        }) {
+        if let Some(error) = refusal {
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
         self.propose_history_setting(shard);
-        self.shards.propose(shard, Command::Job(batch), waiting);
+        let (caller, command) = (Caller::named(&batch.user), Command::Job(batch));
+        let work = command.work();
+        self.propose_if_admitted(shard, Cost { caller, work }, command, waiting, effects);
     }
 
     /// Why this leader takes no such write at the moment, whatever the entity says.

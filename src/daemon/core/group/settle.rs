@@ -11,6 +11,7 @@ use isx_state::directory::Directory;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
 use isx_state::stored::{LogBatch, LogSeq, ShardWrite};
+use isx_state::work;
 
 use super::ShardGroup;
 
@@ -25,14 +26,8 @@ impl ShardGroup {
         let mut next = std::mem::take(&mut self.shards.left_at);
         let (mut work, mut later) = (before.split_off(&next), Vec::new());
         while let Some(shard) = work.pop_first().or_else(|| before.pop_first()) {
-            if self.shards.is_turn_over(self.config.turn_bytes) {
-                reached(Mark::TurnIsCut);
-                self.shards.left_at = next;
-                self.shards.touched.insert(shard);
-                self.shards.touched.append(&mut work);
-                self.shards.touched.append(&mut before);
-                break;
-            }
+            // Once the turn is over, replicas still log, vote and answer.
+            let may_apply = !self.shards.is_turn_over(self.config.turn_work);
             // Taken out while it is worked on, so that applying may change the rest of the node.
             if self.shards.condemned.contains_key(&shard) {
                 continue;
@@ -41,10 +36,13 @@ impl ShardGroup {
                 continue;
             };
             replica.allow_snapshots(self.shards.may_send_snapshots());
-            let result = self.settle_replica(&mut replica, seq, &mut batch, state, effects);
+            let result = self.settle_replica(&mut replica, (seq, may_apply), &mut batch, state, effects);
             // A replica with a long log must not keep those behind it from voting and answering.
-            next = ShardId(shard.0.saturating_add(1));
-            if replica.is_replaying() && shard != DIRECTORY_SHARD && self.shards.touched.remove(&shard) {
+            if may_apply {
+                next = ShardId(shard.0.saturating_add(1));
+            }
+            let must_wait = !may_apply || replica.is_replaying() && shard != DIRECTORY_SHARD;
+            if must_wait && self.shards.touched.remove(&shard) {
                 later.push(shard);
             }
             if cfg!(debug_assertions) || seq.0.is_multiple_of(REPLICAS_CHECKED_EVERY) {
@@ -56,6 +54,10 @@ impl ShardGroup {
                 return;
             }
             work.append(&mut self.shards.touched);
+        }
+        if !later.is_empty() && self.shards.is_turn_over(self.config.turn_work) {
+            reached(Mark::TurnIsCut);
+            self.shards.left_at = next;
         }
         self.shards.touched.extend(later);
         for (shard, waiting, error) in std::mem::take(&mut self.requests.unread) {
@@ -74,13 +76,13 @@ impl ShardGroup {
     pub(super) fn settle_replica(
         &mut self,
         replica: &mut Replica,
-        seq: LogSeq,
+        (seq, may_apply): (LogSeq, bool),
         batch: &mut LogBatch,
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
         let mut write = None;
-        let result = self.settle_rounds(replica, seq, &mut write, batch, state, effects);
+        let result = self.settle_rounds(replica, (seq, may_apply), &mut write, batch, state, effects);
         replica.keep_commit(seq, &mut write);
         if replica.has_unsaved_commit() {
             self.commit_indexes.unsaved.insert(replica.shard.id);
@@ -92,15 +94,17 @@ impl ShardGroup {
     fn settle_rounds(
         &mut self,
         replica: &mut Replica,
-        seq: LogSeq,
+        (seq, may_apply): (LogSeq, bool),
         write: &mut Option<ShardWrite>,
         batch: &mut LogBatch,
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
-        let (now, bytes) = (self.clock.now, self.config.turn_bytes / 2);
-        let share = self.shards.replay_share(replica, bytes);
-        replica.set_apply_bytes(share.unwrap_or(bytes) as u64);
+        let now = self.clock.now;
+        let share = self.shards.replay_share(replica, self.config.turn_work / 2);
+        let until = share.map_or(self.config.turn_work, |share| self.shards.spent + share);
+        // It applies at least one entry, if it may apply any.
+        let until = if may_apply { until.max(self.shards.spent + 1) } else { 0 };
         for round in 0.. {
             let mut failed = Vec::new();
             replica.set_entry_stamp(self.entry_stamp(replica.shard.id));
@@ -114,21 +118,20 @@ impl ShardGroup {
                 let hint = self.hint_of(replica);
                 self.reply(waiting, Response::Error(error), hint, None, effects);
             }
-            let committed = replica.take_committed(seq, write, effects);
+            let has_released = replica.take_ready(seq, write, effects);
             replica.note_log_time(now);
             self.answer_out_of_sight(replica, effects);
-            let applied = !committed.is_empty();
-            for entry in committed {
-                self.shards.applied_bytes += entry.data.len().max(1);
+            let before = self.shards.spent;
+            while !self.shards.is_turn_over(until)
+                && !self.shards.condemned.contains_key(&replica.shard.id)
+                && let Some(entry) = replica.next_committed()
+            {
+                self.shards.spent_before_last = self.shards.spent;
+                self.shards.spent += work::READ + entry.data.len() as u64 * work::COMMAND_BYTE;
                 self.apply(replica, &entry, seq, batch, state, effects)?;
-                if replica.is_stalled()
-                    || replica.blocked().is_some()
-                    || self.shards.condemned.contains_key(&replica.shard.id)
-                {
-                    break;
-                }
             }
-            if applied {
+            let applied = self.shards.spent > before;
+            if applied || has_released {
                 self.answer_out_of_sight(replica, effects);
                 replica.finish_applying();
             }
@@ -139,7 +142,7 @@ impl ShardGroup {
             if !replica.has_work() {
                 break;
             }
-            if round == SETTLE_ROUNDS_MAX || share.is_some() || self.shards.is_turn_over(self.config.turn_bytes) {
+            if round == SETTLE_ROUNDS_MAX || !replica.has_news() {
                 self.shards.touched.insert(replica.shard.id);
                 break;
             }

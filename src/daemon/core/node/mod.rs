@@ -161,7 +161,7 @@ impl Node {
                     store: store_bytes,
                 };
                 if group.cluster.disks.room_told(room, &mut turn!(group, effects)) {
-                    self.control.conductor.disks_changed();
+                    self.control.conductor.fitness_changed();
                     group.cluster.clockwork.report_at_once();
                 }
             }
@@ -192,7 +192,7 @@ impl Node {
     pub fn settle(&mut self, clock: Clock, state: &mut dyn State, effects: &mut Effects) {
         let group = &mut self.group;
         group.clock = clock;
-        group.shards.applied_bytes = 0;
+        (group.shards.spent, group.shards.spent_before_last) = (0, 0);
         group.shards.count_replays();
         group.shards.touched.append(&mut group.requests.begin_turn());
         if let Err(error) = group.heed_skips(state, effects) {
@@ -220,7 +220,11 @@ impl Node {
                 Ok(false) => break,
                 Err(error) => return group.halt(format!("messages to be sent: {error}"), effects),
             }
+            if group.shards.is_turn_over(group.config.turn_work) {
+                break;
+            }
         }
+        group.shards.behind = group.shards.touched.len();
         if group.cluster.life.is_over() {
             return;
         }
@@ -272,13 +276,19 @@ impl Node {
             &turn!(group, effects),
         );
         if group.cluster.disks.tend(&mut turn!(group, effects)) {
-            self.control.conductor.disks_changed();
+            self.control.conductor.fitness_changed();
             group.cluster.clockwork.report_at_once();
         }
         group.tend_disk(effects);
         group.tend_peers(effects);
+        if group.cluster.peers.copies.follow(group.wanted_copies()) {
+            group.cluster.clockwork.report_at_once();
+        }
         if group.cluster.clockwork.begins_report(now) {
-            group.cluster.peers.copies.tend(group.wanted_copies(), now);
+            group.measure_writes();
+            if group.find_broken_links() {
+                self.control.conductor.fitness_changed();
+            }
             group.announce_workers(effects);
             group.relay_workers(effects);
             self.control.report(group, effects);

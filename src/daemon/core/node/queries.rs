@@ -80,9 +80,14 @@ impl Node {
         self.group.shards.replicas.values()
     }
 
-    /// Sets [`NodeConfig::turn_bytes`](super::NodeConfig::turn_bytes). The core has no clock within a turn, so only the driver knows when turns take too long.
-    pub fn set_turn_bytes(&mut self, bytes: usize) {
-        self.group.config.turn_bytes = bytes;
+    /// Sets [`NodeConfig::turn_work`](super::NodeConfig::turn_work). The core has no clock within a turn, so only the driver knows when turns take too long.
+    pub fn set_turn_work(&mut self, work: u64) {
+        self.group.config.turn_work = work;
+    }
+
+    /// The [work](isx_state::work) of the entries that the last turn has applied: of all, and of all but the last.
+    pub fn last_turn_work(&self) -> (u64, u64) {
+        (self.group.shards.spent, self.group.shards.spent_before_last)
     }
 
     /// Committed entries that the last turn had no time to apply.

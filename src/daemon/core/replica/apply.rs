@@ -40,7 +40,7 @@ impl Replica {
             "{}: entry {index} of term {term} is applied, and that of term {logged:?} is in the log",
             self.shard.id
         );
-        self.making.applied(index);
+        self.budget.applied(index);
         if self.written_off {
             self.shaped = index;
         } else {
@@ -116,11 +116,6 @@ impl Replica {
         self.tail_max = entries;
     }
 
-    /// Applies at most so many bytes of entries at a time, and at least one entry.
-    pub fn set_apply_bytes(&mut self, bytes: u64) {
-        self.raft.raft.set_max_committed_size_per_ready(bytes);
-    }
-
     /// The replica begins on this node, perhaps with a log from before the start.
     pub(crate) fn begin_replay(&mut self) {
         self.replays_to = self.committed();
@@ -150,7 +145,7 @@ impl Replica {
 
     /// What this copy can't apply is to be skipped, so that it goes on.
     pub fn unblock(&mut self) {
-        self.goes_on = self.blocked.take().is_some();
+        self.blocked = None;
     }
 
     /// Another replica's log proves that entries up to `index` are committed. False where they are not here.

@@ -43,11 +43,10 @@ impl Replica {
         let saved = self.applied_at_checkpoint;
         broken!(saved > applied, "{saved} is in a checkpoint, and {applied} applied");
         let blocked = self.blocked.as_ref().map(|blocked| blocked.at.index);
-        let stands = |index| index == self.reached() + 1 && !self.goes_on;
+        let stands = |index| index == self.reached() + 1;
         broken!(
             !blocked.is_none_or(stands),
-            "{blocked:?} blocks a copy that is at {applied}, goes on: {}",
-            self.goes_on
+            "{blocked:?} blocks a copy that is at {applied}"
         );
         broken!(
             self.shaped > 0 && !self.written_off,
@@ -93,10 +92,11 @@ impl Replica {
             latest > Some(term),
             "it has proposed in term {latest:?}, and is in {term}"
         );
+        let queued = self.queue.iter().chain(self.deferred()).map(|queued| queued.cost.work);
         broken!(
-            !self.making.adds_up(),
-            "what will be written does not add up: {:?}",
-            self.making
+            !self.budget.adds_up(queued.sum()),
+            "the work ahead does not add up: {:?}",
+            self.budget
         );
         Ok(())
     }

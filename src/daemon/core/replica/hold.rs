@@ -52,6 +52,10 @@ impl Replica {
         self.backup_hold.as_ref().is_some_and(|hold| hold.taken.is_none())
     }
 
+    pub(super) fn deferred(&self) -> &[Queued] {
+        self.backup_hold.as_ref().map_or(&[], |hold| &hold.deferred)
+    }
+
     /// The queue in which a command waits for its proposal.
     pub(super) fn queue_for(&mut self, command: &Command) -> &mut Vec<Queued> {
         let is_foreign = matches!(command, Command::Deliver(_) | Command::Acknowledge(_));

@@ -15,6 +15,7 @@
 //! a synced term; its appends could reach a learner, a crash could forget the term, and the same term be used again.
 mod apply;
 pub(crate) mod backlog;
+pub(crate) mod budget;
 pub(crate) mod changes;
 mod check;
 pub(crate) mod cleanup;
@@ -51,19 +52,20 @@ use raft::{RawNode, StateRole};
 
 use crate::replica::changes::Changes;
 use crate::small_map::SmallMap;
+use budget::Budget;
 use election::Offer;
 use hibernate::Rest;
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole};
 use isx_state::knobs;
 use isx_state::limits::{
-    APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
+    ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
 };
 use isx_state::shard::ShardState;
 use isx_state::stored::{LogSeq, ReplicaMeta};
 use isx_state::time::Time;
 use log_view::LogView;
-use propose::{Making, Queued};
+use propose::Queued;
 use read::ReadRound;
 use ready::Held;
 use samples::Samples;
@@ -103,7 +105,7 @@ pub struct Replica {
     /// Follows the payload of each entry that it proposes.
     entry_stamp: Option<isx_protocol::journal::Stamp>,
     /// What they, and entries that are proposed and not applied, will write.
-    making: Making,
+    budget: Budget,
     /// Proposed, by index: the term they were proposed in, and when.
     proposed: BTreeMap<u64, (u64, Time, Vec<Waiting>)>,
     /// Whose entries are out of sight here: a snapshot stands for them, or another entry in their place in this log. They may
@@ -165,8 +167,8 @@ pub struct Replica {
     stalled: bool,
     /// The entry that this copy can't apply: it stands before it.
     blocked: Option<Blocked>,
-    /// It stands no more, and what has been committed meanwhile is to be applied.
-    goes_on: bool,
+    /// Raft has given out the committed entries up to this index.
+    released: u64,
     /// What was known to be committed when the node started. Unit: log index.
     replays_to: u64,
     /// What was found to be wrong with the rows, where something was.
@@ -247,7 +249,7 @@ impl Replica {
             batch_append: false,
             priority: 0,
             max_uncommitted_size: knobs::uncommitted_bytes_max().max(knobs::append_bytes_max()),
-            max_committed_size_per_ready: APPLY_BYTES_MAX,
+            max_committed_size_per_ready: raft::NO_LIMIT,
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raft = RawNode::new(&config, log, &logger).expect("the configuration is constant and valid");
@@ -264,7 +266,7 @@ impl Replica {
             queue: Vec::new(),
             backup_hold: None,
             entry_stamp: None,
-            making: Making::default(),
+            budget: Budget::default(),
             proposed: BTreeMap::new(),
             out_of_sight: Vec::new(),
             readable: (0, 0),
@@ -298,7 +300,7 @@ impl Replica {
             voters_probed: None,
             stalled: false,
             blocked: None,
-            goes_on: false,
+            released: 0,
             replays_to: 0,
             damage: None,
             written_off: meta.written_off,

@@ -1,21 +1,23 @@
 //! From a command to an entry of the log: what is queued, what of it was proposed, and who waits for it.
-use std::collections::VecDeque;
+
 use std::iter::Peekable;
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::Replica;
+use super::budget::{Budget, Caller, Cost};
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::journal::Stamp;
 use isx_state::command::{Command, Payload};
 use isx_state::knobs;
-use isx_state::limits::MADE_BYTES_MAX;
+
 use isx_state::marks::{Mark, reached};
 use isx_state::shape::refusals::change_pending;
 use isx_state::time::{Span, Time};
+use isx_state::work::Work;
 
 /// The level is proposed again if its entry has not been applied by then.
 pub(crate) const LEVEL_TIMEOUT: Span = Span::secs(1);
@@ -24,8 +26,7 @@ pub(crate) const LEVEL_TIMEOUT: Span = Span::secs(1);
 pub(super) struct Queued {
     pub(super) command: Command,
     pub(super) waiting: Waiting,
-    /// What it will write, as far as that can be told. Unit: bytes.
-    pub(super) made: u64,
+    pub(super) cost: Cost,
 }
 
 /// Commands that become one entry.
@@ -33,30 +34,31 @@ pub(super) struct Queued {
 struct Batch {
     commands: Vec<Command>,
     waiters: Vec<Waiting>,
+    costs: Vec<Cost>,
     /// Raft has a kind of entry of its own for these, one change in each.
     conf_change: Option<ConfChangeV2>,
 }
 
 impl Batch {
     /// The next commands that go into one entry; `None` where none are left.
-    fn next(queue: &mut Peekable<impl Iterator<Item = Queued>>) -> Option<Self> {
-        let (mut batch, mut size, mut made) = (Self::default(), 0, 0);
+    fn next(queue: &mut Peekable<impl Iterator<Item = Queued>>, budget: &Budget) -> Option<Self> {
+        let (mut batch, mut size, mut work) = (Self::default(), 0, 0);
         while let Some(queued) = queue.peek() {
             size += queued.command.size();
-            made += queued.made;
+            work += queued.cost.work;
             // What changes the shard's shape can't be taken back, should another command of its entry fail.
             let is_alone = queued.command.is_about_shape();
-            // Of what one entry would write beyond its bound the copies do nothing.
-            let is_full = size > knobs::entry_bytes_max() / 2 || made > MADE_BYTES_MAX as u64;
+            let is_full = size > knobs::entry_bytes_max() / 2 || budget.scaled(work) > entry_work();
             if !batch.commands.is_empty() && (is_full || is_alone) {
                 break;
             }
-            let Some(Queued { command, waiting, .. }) = queue.next() else {
+            let Some(Queued { command, waiting, cost }) = queue.next() else {
                 break;
             };
             batch.conf_change = command.conf_change();
             batch.commands.push(command);
             batch.waiters.push(waiting);
+            batch.costs.push(cost);
             if is_alone || batch.conf_change.is_some() {
                 break;
             }
@@ -65,59 +67,44 @@ impl Batch {
     }
 }
 
-/// What entries will write that are queued, or proposed and not applied, as far as that is known. Unit: bytes.
-#[derive(Debug, Default)]
-pub(super) struct Making {
-    ahead: u64,
-    /// The part of it that is queued.
-    queued: u64,
-    /// The rest, by the index of the entry that is the last of a turn.
-    proposed: VecDeque<(u64, u64)>,
-}
-
-impl Making {
-    fn queue(&mut self, bytes: u64) {
-        self.ahead += bytes;
-        self.queued += bytes;
-    }
-
-    /// What was queued is in the log up to this index. Where nothing was proposed it goes with what is applied next.
-    fn propose(&mut self, last_index: u64) {
-        self.proposed.push_back((last_index, std::mem::take(&mut self.queued)));
-    }
-
-    /// Entries up to this index have been applied.
-    pub(super) fn applied(&mut self, index: u64) {
-        while let Some(&(at, made)) = self.proposed.front()
-            && at <= index
-        {
-            self.proposed.pop_front();
-            self.ahead -= made;
-        }
-    }
-
-    /// Whether the parts are the whole.
-    pub(super) fn adds_up(&self) -> bool {
-        self.proposed.iter().map(|(_, made)| made).sum::<u64>() + self.queued == self.ahead
-    }
+/// The work at which a leader aims for each entry. What an entry has beyond its limit is refused.
+fn entry_work() -> u64 {
+    knobs::entry_work_max() / 4
 }
 
 impl Replica {
-    /// Whether a command may be proposed that will write so much, beside what is under way. Unit: bytes.
-    pub fn may_make(&self, bytes: u64) -> bool {
-        self.making.ahead == 0 || self.making.ahead + bytes <= knobs::proposed_made_bytes_max()
+    /// Refuses a command for which the leader is too far behind. `rivals` other shards wait for the node's thread.
+    pub(crate) fn admit(&self, cost: Cost, rivals: usize) -> Result<(), WireError> {
+        self.budget.admit(cost, rivals).map_err(|ahead| {
+            reached(Mark::LeaderIsBusy);
+            let text = format!("{} is still applying earlier writes; nothing was done", self.shard.id);
+            WireError {
+                retry_after_ms: (ahead / 1_000_000).clamp(20, 1_000) as u32,
+                ..WireError::new(Code::Busy, text)
+            }
+        })
     }
 
-    /// Queues a command for the next entry.
+    /// How many items of this estimated work fit into one entry.
+    pub(crate) fn items_per_entry(&self, work: u64) -> usize {
+        (entry_work() / self.budget.scaled(work).max(1)).max(1) as usize
+    }
+
+    /// The entry at this index has cost so much.
+    pub(crate) fn learn_work(&mut self, index: u64, work: Work) {
+        self.budget.learn(index, work);
+    }
+
+    /// Queues a command of the node's own for the next entry.
     pub fn propose(&mut self, command: Command, waiting: Waiting) {
-        self.propose_making(0, command, waiting);
+        let (caller, work) = (Caller::default(), command.work());
+        self.propose_costing(Cost { caller, work }, command, waiting);
     }
 
-    /// Queues a command that will write about so much. Unit: bytes.
-    pub fn propose_making(&mut self, made: u64, command: Command, waiting: Waiting) {
+    pub(crate) fn propose_costing(&mut self, cost: Cost, command: Command, waiting: Waiting) {
         self.serve();
-        self.making.queue(made);
-        self.queue_for(&command).push(Queued { command, waiting, made });
+        self.budget.add(cost);
+        self.queue_for(&command).push(Queued { command, waiting, cost });
     }
 
     pub(crate) fn set_entry_stamp(&mut self, stamp: Option<Stamp>) {
@@ -142,7 +129,7 @@ impl Replica {
                 Queued {
                     command: Command::Level(level),
                     waiting,
-                    made: 0,
+                    cost: Cost::default(),
                 },
             );
         }
@@ -153,7 +140,6 @@ impl Replica {
         if self.is_queue_due() {
             self.propose_level(level, now);
             self.propose_commands(now, wall_ms, failed);
-            self.making.propose(self.last_index());
         }
         if !self.reads.is_empty() && self.round.is_none() {
             if self.is_leader() {
@@ -184,6 +170,7 @@ impl Replica {
     fn propose_commands(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
         let mut queue = std::mem::take(&mut self.queue);
         queue.retain(|queued| {
+            self.budget.remove(queued.cost);
             let refusal = self.refusal_while_paused(&queued.command);
             refusal.map(|refusal| failed.push((queued.waiting, refusal))).is_none()
         });
@@ -192,7 +179,7 @@ impl Replica {
             failed.extend(queue.map(|queued| (queued.waiting, not_leader())));
             return;
         }
-        while let Some(batch) = Batch::next(&mut queue) {
+        while let Some(batch) = Batch::next(&mut queue, &self.budget) {
             if batch.conf_change.is_some() && self.has_pending_change() {
                 // Raft would put an empty entry in its place.
                 let refused = batch.waiters.into_iter();
@@ -225,6 +212,10 @@ impl Replica {
         }
         // A caller that waits is answered with the outcome of the entry at this index.
         assert_eq!(self.last_index(), index, "{}: a proposal is one entry", self.shard.id);
+        batch
+            .costs
+            .into_iter()
+            .for_each(|cost| self.budget.propose(index, cost));
         // Whole milliseconds only: the rest counts with the next entry.
         let counted = last_at.map_or(now, |at| at + Span::millis(elapsed_ms));
         self.last_proposal = Some((term, counted));
@@ -287,6 +278,8 @@ impl Replica {
         }
         if self.is_leader() && self.readable.0 != term {
             self.readable = (term, self.last_index());
+            // Its entries of an earlier term may have left the log.
+            self.budget.applied(u64::MAX);
         }
     }
 
@@ -315,6 +308,11 @@ impl Replica {
             }
         }
         (ours, lost)
+    }
+
+    /// Who waits for the entries that are proposed and not applied, and since when.
+    pub(crate) fn unanswered_writes(&self) -> impl Iterator<Item = (Time, &[Waiting])> {
+        self.proposed.values().map(|(_, since, waiters)| (*since, &waiters[..]))
     }
 
     /// Attaches waiters to the next entry to apply, which must be of the current term.

@@ -17,9 +17,25 @@ pub(super) struct Held {
 impl Replica {
     /// Whether `collect` has something to do.
     pub fn has_work(&self) -> bool {
+        self.has_news() || self.can_apply()
+    }
+
+    /// Whether it has work other than applying.
+    pub(crate) fn has_news(&self) -> bool {
         self.installing.is_none()
             && !self.stalled
-            && (self.is_queue_due() || self.can_move_reads() || self.raft.has_ready() || self.goes_on)
+            && (self.is_queue_due() || self.can_move_reads() || self.raft.has_ready())
+    }
+
+    /// Nothing is applied while an entry can't be, and never behind a merge without its other half.
+    pub(crate) fn can_apply(&self) -> bool {
+        self.reached() < self.released && self.blocked.is_none() && !self.stalled && self.installing.is_none()
+    }
+
+    /// The next entry to apply.
+    pub(crate) fn next_committed(&self) -> Option<Committed> {
+        let entry = self.log().entry(self.reached() + 1).filter(|_| self.can_apply());
+        entry.cloned().map(Committed::from)
     }
 
     /// Stops what a snapshot still on its way to disk would replace: see `installed`.
@@ -27,39 +43,11 @@ impl Replica {
         self.held.is_empty() && self.installing.is_none()
     }
 
-    /// Takes one `Ready` from Raft as [`Replica::take_ready`] does, and returns what is to be applied now: nothing while an entry
-    /// can't be, and everything since once it need not be; nothing ever behind a merge without its other half.
-    pub(crate) fn take_committed(
-        &mut self,
-        seq: LogSeq,
-        write: &mut Option<ShardWrite>,
-        out: &mut Effects,
-    ) -> Vec<Committed> {
-        let committed = self.take_ready(seq, write, out);
-        if self.blocked.is_some() || self.stalled {
-            return Vec::new();
-        }
-        if !std::mem::take(&mut self.goes_on) || self.installing.is_some() {
-            return committed;
-        }
-        let until = self.committed();
-        let behind = self.log().entries_behind(self.applied()).into_iter();
-        behind
-            .take_while(|entry| entry.index <= until)
-            .map(Committed::from)
-            .collect()
-    }
-
     /// Takes one `Ready` from Raft: its part of the log write, what may leave at once; what must wait is kept under `seq`.
-    /// Returns committed entries to apply. Call again while `has_ready`.
-    pub(crate) fn take_ready(
-        &mut self,
-        seq: LogSeq,
-        write: &mut Option<ShardWrite>,
-        out: &mut Effects,
-    ) -> Vec<Committed> {
+    /// Returns whether it has released entries to apply. Call again while `has_ready`.
+    pub(crate) fn take_ready(&mut self, seq: LogSeq, write: &mut Option<ShardWrite>, out: &mut Effects) -> bool {
         if self.installing.is_some() || !self.raft.has_ready() {
-            return Vec::new();
+            return false;
         }
         let mut ready = self.raft.ready();
         let number = ready.number();
@@ -93,15 +81,12 @@ impl Replica {
         }
         if ready.snapshot().get_metadata().index > 0 {
             self.take_snapshot(&mut ready, number, now_messages, late, out);
-            return Vec::new();
+            return false;
         }
 
         self.take_entries(ready.take_entries(), must_sync, write);
-        let committed = ready
-            .take_committed_entries()
-            .into_iter()
-            .map(Committed::from)
-            .collect();
+        let last = ready.take_committed_entries().last().map(|entry| entry.index);
+        self.released = last.unwrap_or(self.released);
 
         if self.hold > self.synced {
             late.splice(0..0, now_messages.drain(..));
@@ -112,7 +97,7 @@ impl Replica {
         self.send(now_messages, out);
         self.raft.advance_append_async(ready);
         self.send_later(late, number, must_sync.then_some(seq), out);
-        committed
+        last.is_some()
     }
 
     /// Term, vote and commit as Raft has them from the ready with this number on.

@@ -223,7 +223,7 @@ impl Replica {
         self.unsaved_commit = None;
         self.dirty = true;
         (self.damage, self.written_off, self.shaped) = (None, false, 0);
-        (self.blocked, self.goes_on) = (None, false);
+        self.blocked = None;
         let mut clear = incoming.clear;
         clear.push(self.shard.range.clone());
         if !before.start.0.is_empty() && before != self.shard.range {

@@ -303,8 +303,7 @@ fn a_copy_without_the_right_half_applies_nothing_behind_the_merge() {
         right: Box::new(right),
         id: RequestId(9),
     };
-    // Raft gives out so much at a time: this one comes when the copy has stopped already.
-    let name = "x".repeat(isx_state::limits::APPLY_BYTES_MAX as usize);
+    let name = "x";
     let write = Command::Write(
         Write {
             service: "campaign".into(),

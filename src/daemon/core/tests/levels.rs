@@ -266,7 +266,7 @@ fn the_halved_totals_of_level_one_are_recounted() {
 
 #[test]
 fn a_recount_follows_writes_on_both_sides_of_its_scan() {
-    let mut cluster = Cluster::configured(3, |config| config.turn_bytes = 50);
+    let mut cluster = Cluster::configured(3, |config| config.turn_work = 500);
     cluster.run(200);
     for number in 100..500 {
         cluster.put_chosen(1, 1, &number.to_string());

@@ -487,6 +487,7 @@ fn a_host_that_is_not_let_in_is_nobody() {
         key: None,
         disk: Default::default(),
         blocked: Vec::new(),
+        reach: Default::default(),
         signs: false,
     };
     let input = Input::Received {

@@ -300,7 +300,7 @@ fn a_replica_that_becomes_the_only_voter_late_in_its_replay_is_elected() {
 
     let mut image = stop(&mut cluster, only.0);
     cluster.nodes.clear();
-    image.0.turn_bytes = 1;
+    image.0.turn_work = 1;
     start(&mut cluster, image).unwrap();
     cluster.run(1_000);
     assert_eq!(cluster.leader_node(shard), only);

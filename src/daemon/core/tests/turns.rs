@@ -3,7 +3,7 @@ use super::*;
 use crate::replica::Replica;
 use isx_protocol::commit::Commit;
 use isx_protocol::inbox::{HandlerResult, InboxWrite, Outcome};
-use isx_state::limits::{APPLY_BYTES_MAX, TURN_BYTES_MAX};
+use isx_state::limits::TURN_WORK_MAX;
 
 const DOCUMENTS: u128 = 200;
 /// Unit: bytes.
@@ -47,7 +47,7 @@ fn replaying_cluster() -> Cluster {
     let ids = [1, 2, 3].map(NodeId);
     for id in ids {
         let (mut node, rows) = restarted(&mut cluster, id);
-        node.set_turn_bytes(4_000);
+        node.set_turn_work(160_000);
         cluster.nodes.insert(id, (node, rows));
         let peers = ids.into_iter().filter(|&peer| peer != id);
         let connected = peers.map(|peer| (id, Input::Connected { peer, up: true }));
@@ -72,7 +72,7 @@ fn a_turn_begins_behind_the_shard_that_ended_the_last_one() {
     let (clock, mut effects) = (cluster.clock(), Effects::new());
     let (node, rows) = cluster.nodes.get_mut(&NodeId(1)).expect("a member");
     // Each entry ends its turn.
-    node.set_turn_bytes(1);
+    node.set_turn_work(1);
     (0..70).for_each(|_| node.settle(clock, rows, &mut effects));
     let applied: Vec<u64> = node.replicas().skip(1).map(Replica::applied).collect();
     assert!(applied.iter().all(|applied| (8..20).contains(applied)), "{applied:?}");
@@ -83,11 +83,11 @@ fn leaders_replay_before_followers() {
     let mut cluster = replaying_cluster();
     let (mut led, mut followed, mut effects) = (0, 0, Effects::new());
     // Elections need no replay, and here they get the time for it.
-    cluster.nodes.values_mut().for_each(|(node, _)| node.set_turn_bytes(1));
+    cluster.nodes.values_mut().for_each(|(node, _)| node.set_turn_work(1));
     cluster.run(30);
     let clock = cluster.clock();
     for (node, rows) in cluster.nodes.values_mut() {
-        node.set_turn_bytes(32_000);
+        node.set_turn_work(1_280_000);
         let is_waited_for = |replica: &Replica| replica.is_leader() && replica.is_replaying();
         let applied = |node: &Node, leads| {
             let replicas = node.replicas().filter(|replica| replica.is_leader() == leads);
@@ -130,7 +130,7 @@ fn a_start_applies_a_long_log_in_bounded_turns() {
         (turns, most, at) = (turns + 1, most.max(now - at), now);
     }
     assert!(
-        most <= TURN_BYTES_MAX + APPLY_BYTES_MAX as usize + 2 * SIZE,
+        most as u64 * (1 + isx_state::work::COMMAND_BYTE) <= TURN_WORK_MAX * 3 / 2,
         "{most} bytes in one turn"
     );
 }
@@ -145,7 +145,7 @@ fn a_child_is_not_overdue_while_its_parent_is_replayed() {
     fill(&mut cluster, "z".into(), 3_000, 1);
     cluster.run(10);
     let (mut node, rows) = restarted(&mut cluster, NodeId(3));
-    node.set_turn_bytes(1);
+    node.set_turn_work(1);
     cluster.nodes.insert(NodeId(3), (node, rows));
     let connected = [1, 2].map(NodeId).map(|peer| Input::Connected { peer, up: true });
     cluster.inbox.extend(connected.map(|input| (NodeId(3), input)));
@@ -181,7 +181,7 @@ fn a_node_that_has_just_started_denies_no_service() {
     let mut versions = Vec::new();
     for id in (1..=6).map(NodeId) {
         let ((mut node, mut rows), clock) = (restarted(&mut cluster, id), cluster.clock());
-        node.set_turn_bytes(1);
+        node.set_turn_work(1);
         for write in writes.iter().cycle().take(100) {
             // It learns of the service from its own replicas, or by replaying the directory's log.
             if node.map().find(&Position::new("click", "")).is_some() {

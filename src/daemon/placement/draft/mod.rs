@@ -26,6 +26,7 @@ use isx_protocol::shard_map::{Membership, ReplicaRole};
 pub(super) const NONE: u32 = u32::MAX;
 
 pub(super) struct Draft<'v> {
+    has_broken_links: bool,
     pub view: &'v ClusterView,
     pub rules: Vec<Rule>,
     pub node: Vec<NodeDraft>,
@@ -81,6 +82,7 @@ impl<'v> Draft<'v> {
             node.push(NodeDraft::new(&member, zone, view));
         }
         let mut draft = Self {
+            has_broken_links: view.nodes.iter().any(|node| !node.broken_links.is_empty()),
             rules: if view.rules.is_empty() {
                 vec![Rule::default()]
             } else {
@@ -329,14 +331,21 @@ impl<'v> Draft<'v> {
         let mut zones = [NONE; COPIES_MAX];
         let mut counts = [0; COPIES_MAX];
         let mut len = 0;
-        for &node in copies.nodes().iter().filter(|&&node| copies.is_good(node)) {
+        let good = copies.nodes().iter().copied().filter(|&node| copies.is_good(node));
+        let cut_off = match self.has_broken_links {
+            true => self.view.cut_off(good.clone().map(|node| self.node[node as usize].id)),
+            false => Vec::new(),
+        };
+        for node in good.filter(|&node| !cut_off.contains(&self.node[node as usize].id)) {
             let zone = self.node[node as usize].zone;
             let at = zones[..len].iter().position(|&z| z == zone).unwrap_or(len);
             zones[at] = zone;
             counts[at] += 1;
             len = len.max(at + 1);
         }
-        let spare = copies.good().saturating_sub(majority(copies.voters()));
+        let spare = copies
+            .good()
+            .saturating_sub(majority(copies.voters()) + cut_off.len() as u32);
         (spare, spare_zones(&mut counts[..len], copies.voters()))
     }
 
@@ -367,18 +376,22 @@ impl<'v> Draft<'v> {
             return Err(NoTarget::Node);
         }
         let bytes = self.bytes_of(shard);
-        let mut best: Option<(u32, u64, u32)> = None;
-        let mut full: Option<(u32, u64, u32)> = None;
+        let mut best: Option<(bool, u32, u64, u32)> = None;
+        let mut full: Option<(bool, u32, u64, u32)> = None;
         for (zone, rungs) in self.ladder.iter().enumerate() {
             let count = self.in_zone(shard, zone as u32, leaving);
             for &(score, node) in rungs {
                 if self.copies[shard].has(node) {
                     continue;
                 }
-                let candidate = (count, score, node);
+                let is_cut_off = self.is_cut_from(shard, leaving, node);
+                let candidate = (is_cut_off, count, score, node);
                 if self.fits(node, bytes) {
                     best = Some(best.map_or(candidate, |best| best.min(candidate)));
-                    break;
+                    match is_cut_off {
+                        true => continue,
+                        false => break,
+                    }
                 }
                 full = Some(full.map_or(candidate, |full| full.min(candidate)));
             }
@@ -386,11 +399,21 @@ impl<'v> Draft<'v> {
         let have = self.zones_of(shard, leaving);
         let enough = |count: u32| have + u32::from(count == 0) >= zones_wanted;
         match (best, full) {
-            (Some((count, _, node)), _) if enough(count) => Ok(self.prefer_peer(shard, leaving, node)),
-            (_, Some((count, _, node))) if enough(count) => Err(NoTarget::Disk(node)),
+            (Some((_, count, _, node)), _) if enough(count) => Ok(self.prefer_peer(shard, leaving, node)),
+            (_, Some((_, count, _, node))) if enough(count) => Err(NoTarget::Disk(node)),
             (None, None) => Err(NoTarget::Node),
             _ => Err(NoTarget::Zone),
         }
+    }
+
+    /// Whether a node has a broken link to the shard's leader, or to one of its replicas other than the `leaving` one.
+    pub(crate) fn is_cut_from(&self, shard: usize, leaving: u32, node: u32) -> bool {
+        let id = |at: u32| self.node[at as usize].id;
+        let mut others = self.copies[shard]
+            .nodes()
+            .iter()
+            .filter(|&&other| other != leaving || other == self.lead[shard]);
+        self.has_broken_links && others.any(|&other| self.view.is_link_broken(id(node), id(other)))
     }
 
     /// Who should lead: a good voter that may, in the rule's zone if there is one, with the least to do.

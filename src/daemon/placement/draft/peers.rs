@@ -90,6 +90,7 @@ impl Draft<'_> {
             self.node[node as usize].is_target
                 && !copies.has(node)
                 && crowd(node) == crowd(emptiest)
+                && !self.is_cut_from(shard, leaving, node)
                 && self.fits(node, self.bytes_of(shard))
         };
         let is_fit =

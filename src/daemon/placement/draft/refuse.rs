@@ -94,6 +94,12 @@ impl Draft<'_> {
         for ((code, obstacle), refused) in &self.refused {
             lacks_target |= matches!(code, BlockCode::NoTargetNode | BlockCode::NoTargetZone);
             blockers.push(self.blocker(*code, *obstacle, refused));
+            if matches!(code, BlockCode::Quorum | BlockCode::NoFollower) && self.has_broken_links {
+                let first = self.view.shards.iter().find(|shard| refused.shards.contains(&shard.id));
+                let link = first.and_then(|shard| self.view.broken_link_of(shard));
+                let link = link.map(|(one, other)| Blocker::broken_link(one, other));
+                blockers.extend(link.filter(|link| !blockers.contains(link)));
+            }
         }
         if lacks_target {
             // What else could have taken it, and why it may not: without a target this is what one asks next.
@@ -262,9 +268,11 @@ impl Draft<'_> {
                 vec![format!("isxctl shard show {object}")],
             ),
             // Said where they are found.
-            BlockCode::Draining | BlockCode::Maintenance | BlockCode::Silent | BlockCode::NoSuchNode => {
-                (String::new(), Vec::new())
-            }
+            BlockCode::Draining
+            | BlockCode::Maintenance
+            | BlockCode::Silent
+            | BlockCode::NoSuchNode
+            | BlockCode::LinkDown => (String::new(), Vec::new()),
         };
         Blocker {
             code,

@@ -4,13 +4,12 @@ use std::time::{Duration, Instant};
 
 use super::super::os::notify::Notifier;
 use isx_core::node::Node;
-use isx_state::limits::TURN_BYTES_MAX;
+use isx_state::limits::TURN_WORK_MAX;
 
 const TELL_EVERY: Duration = Duration::from_millis(250);
 /// After a reboot each row comes from the disk, and a whole turn would take a third of a second. A round aims at this.
 const ROUND: Duration = Duration::from_millis(10);
-/// Unit: bytes.
-const TURN_BYTES_MIN: usize = 4 << 10;
+const TURN_WORK_MIN: u64 = TURN_WORK_MAX / 24;
 
 /// A start whose logs are not applied yet.
 pub(super) struct Replay {
@@ -18,8 +17,8 @@ pub(super) struct Replay {
     told: Instant,
     /// Peers wait for at most this long.
     longest_round: Duration,
-    /// What the next round may apply. Unit: bytes.
-    turn_bytes: usize,
+    /// What the next round may apply.
+    turn_work: u64,
 }
 
 impl Replay {
@@ -27,13 +26,13 @@ impl Replay {
         for finding in node.recovery_findings() {
             tracing::warn!(event = "recovery", "{finding}");
         }
-        node.set_turn_bytes(TURN_BYTES_MIN);
+        node.set_turn_work(TURN_WORK_MIN);
         let now = Instant::now();
         Self {
             began: now,
             told: now,
             longest_round: Duration::ZERO,
-            turn_bytes: TURN_BYTES_MIN,
+            turn_work: TURN_WORK_MIN,
         }
     }
 
@@ -41,8 +40,8 @@ impl Replay {
     pub(super) fn ends_with(&mut self, round: Duration, node: &mut Node, notifier: &Notifier) -> bool {
         self.longest_round = self.longest_round.max(round);
         let left = node.entries_left();
-        self.turn_bytes = next_turn_bytes(self.turn_bytes, round);
-        node.set_turn_bytes(if left == 0 { TURN_BYTES_MAX } else { self.turn_bytes });
+        self.turn_work = next_turn_work(self.turn_work, round);
+        node.set_turn_work(if left == 0 { TURN_WORK_MAX } else { self.turn_work });
         if left == 0 {
             notifier.status("serving");
             let (took, longest) = (self.began.elapsed().as_millis(), self.longest_round.as_millis());
@@ -56,9 +55,9 @@ impl Replay {
 }
 
 /// It grows slowly: a quick round may have had only rows that were in memory.
-fn next_turn_bytes(bytes: usize, took: Duration) -> usize {
+fn next_turn_work(work: u64, took: Duration) -> u64 {
     let factor = ROUND.div_duration_f64(took).min(1.25);
-    ((bytes as f64 * factor) as usize).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX)
+    ((work as f64 * factor) as u64).clamp(TURN_WORK_MIN, TURN_WORK_MAX)
 }
 
 #[cfg(test)]
@@ -67,12 +66,12 @@ mod tests {
 
     #[test]
     fn rounds_stay_short_on_any_disk_and_are_full_on_a_quick_one() {
-        for ns_per_byte in [0, 50, 500, 2_000] {
-            let took = |bytes| Duration::from_nanos(ns_per_byte * bytes as u64);
-            let turns = std::iter::successors(Some(TURN_BYTES_MIN), |&bytes| Some(next_turn_bytes(bytes, took(bytes))));
+        for ns_per_unit in [0, 1, 12, 50] {
+            let took = |work| Duration::from_nanos(ns_per_unit * work);
+            let turns = std::iter::successors(Some(TURN_WORK_MIN), |&work| Some(next_turn_work(work, took(work))));
             let largest = turns.take(20).max().expect("there are turns");
-            assert!(took(largest) <= ROUND, "{ns_per_byte}: {largest}");
-            assert!(largest == TURN_BYTES_MAX || took(largest) > ROUND / 2);
+            assert!(took(largest) <= ROUND, "{ns_per_unit}: {largest}");
+            assert!(largest == TURN_WORK_MAX || took(largest) > ROUND / 2);
         }
     }
 }

@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Commands, Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Promises, Property, Same, Still, Turns,
+    Commands, Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Promises, Property, Same, Still,
     Violation, Voters, Why, Work, replicas,
 };
 use isx_core::node::Node;
@@ -39,8 +39,7 @@ pub struct Judges {
     pub parking: Parking,
     /// S20 STILL.
     pub still: Still,
-    /// L6 TURN.
-    pub turns: Turns,
+
     /// L8 WHY.
     pub why: Why,
     /// S18 LEASE, from the side of followers.

@@ -108,7 +108,7 @@ pub(crate) use serve::judge_findings;
 pub use serve::{Judged, SickReport};
 pub use stamps::judge_stamps;
 pub use still::Still;
-pub use turn::Turns;
+pub use turn::judge_turn;
 pub use voters::Voters;
 pub use watch::Watcher;
 pub use why::Why;

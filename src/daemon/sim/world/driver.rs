@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 
 use super::retaining::tapped;
 use super::{Event, World};
-use crate::check::judge_answer;
 use crate::check::{Property, Violation};
+use crate::check::{judge_answer, judge_turn};
 use crate::machine::{Process, StateJob};
 use crate::trace::BriefRequest;
 use crate::window::Phase;
@@ -73,14 +73,13 @@ impl World {
                 node.step(clock, input, rows, &mut effects)
             });
         }
-        self.judges.turns.begins(&process.node);
+
         let Process { node, store, .. } = process;
         tapped(&mut self.retaining, store, |rows| {
             node.settle(clock, rows, &mut effects)
         });
-        self.judges
-            .turns
-            .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;
+        judge_turn(owner.id, &process.node, &effects, self.plan.turn_work)?;
+        owner.busy_until = owner.busy_until + Span(process.node.last_turn_work().0 * owner.ns_per_work);
         self.judges.commands.judge(owner.id, &process.node)?;
         self.judges.why.answers(owner.id, &effects);
         if process.node.wanted_peers_version() != wanted_before {
@@ -180,7 +179,7 @@ impl World {
                 Effect::Persist { seq, batch } => {
                     if !self.is_lost(machine) {
                         self.judges.log.written(id, &batch)?;
-                        self.judges.turns.written(&batch);
+
                         self.judges.commands.written(&batch)?;
                     }
                     let Some(process) = &mut self.machines[machine].process else {

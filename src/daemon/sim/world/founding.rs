@@ -351,6 +351,7 @@ impl World {
                 stopped_until: Time(0),
                 was_stopped: false,
                 round_max: if is_manual { Span(0) } else { Span::micros(60) },
+                ns_per_work: u64::from(!is_manual),
                 disk,
                 dies: None,
                 free_bytes: FREE_BYTES,
@@ -380,7 +381,7 @@ impl World {
             conducts: self.plan.conducts && !self.is_manual,
             requests_max: self.plan.requests_max,
             memory: Memory::USUAL,
-            turn_bytes: self.plan.turn_bytes,
+            turn_work: self.plan.turn_work,
             log_tail_entries: self.plan.log_tail,
             checkpoint_every: self.plan.checkpoint_every,
             hibernation: if self.is_manual {

@@ -59,7 +59,7 @@ impl World {
     /// From their next start on, one entry fills a turn of any node.
     pub fn shorten_turns(&mut self) {
         for machine in &mut self.machines {
-            machine.config.turn_bytes = 1;
+            machine.config.turn_work = 1;
         }
     }
 

@@ -190,6 +190,7 @@ impl World {
             }
             Fault::SlowNode => {
                 self.machines[machine].round_max = Span::millis(8);
+                self.machines[machine].ns_per_work = 30;
                 self.schedule.after(length, Event::Relief(Relief::Fast(machine)));
             }
             Fault::SlowDisk => {
@@ -371,7 +372,10 @@ impl World {
                 self.machines[machine].free_bytes = FREE_BYTES;
                 self.tell_space(machine);
             }
-            Relief::Fast(machine) => self.machines[machine].round_max = Span::micros(60),
+            Relief::Fast(machine) => {
+                let owner = &mut self.machines[machine];
+                (owner.round_max, owner.ns_per_work) = (Span::micros(60), 1);
+            }
             Relief::Flap {
                 cuts,
                 is_cut,
@@ -427,7 +431,7 @@ impl World {
             let owner = &mut self.machines[machine];
             owner.held_down = 0;
             owner.stopped_until = now;
-            owner.round_max = Span::micros(60);
+            (owner.round_max, owner.ns_per_work) = (Span::micros(60), 1);
             owner.disk = calm_disk(owner.disk);
             owner.disk.fails = false;
             owner.disk.stalled_until = now;

@@ -32,6 +32,7 @@ use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};
 use crate::rules::{Judge, RuleCache};
 use crate::shard::ShardState;
+use crate::work::{Metered, Work};
 use isx_protocol::id::{DIRECTORY_SHARD, ReplicaId};
 use isx_protocol::key::Position;
 use isx_protocol::released::ApplyLevel;
@@ -69,6 +70,7 @@ pub struct Applied<'e> {
     pub answers: Vec<Option<Response>>,
     /// In the order in which they happened.
     pub consequences: Vec<Consequence<'e>>,
+    pub work: Work,
 }
 
 /// Applies the entry that follows the last applied one. All replicas with sound rows get the same result.
@@ -82,14 +84,23 @@ pub fn apply<'e>(
 ) -> Result<(Applied<'e>, Transaction), Failure> {
     let transaction = Transaction::begin(shard, entry, rows);
     let run = |shard: &mut ShardState, rows: &mut dyn State| {
-        Applier {
+        let limit = match entry.level(shard.apply_level()).meters_entries() {
+            true => knobs::entry_work_max(),
+            false => u64::MAX,
+        };
+        let mut rows = Metered::new(rows, limit);
+        let applier = Applier {
             shard,
             entry,
             host,
-            rows,
+            rows: &mut rows,
             applied: Applied::default(),
-        }
-        .run()
+        };
+        let applied = applier.run()?;
+        Ok(Applied {
+            work: rows.work(),
+            ..applied
+        })
     };
     if let Some(stamp) = entry.stamp {
         shard.take_stamp(stamp);
@@ -230,9 +241,9 @@ impl<'e> Applier<'_, 'e, '_> {
         self.host.rules.judge_at(self.shard, level, self.host.accepts_relay)
     }
 
-    /// Whether the entry has written as much as one entry may. Only the entry and the rows decide that, so every replica stops at
+    /// Whether the entry has done as much as one entry may. Only the entry and the rows decide that, so every replica stops at
     /// the same command.
     fn is_full(&self) -> bool {
-        self.level().exceeds(self.rows.made(), knobs::made_bytes_max())
+        self.rows.is_spent() || self.level().exceeds(self.rows.made(), knobs::made_bytes_max())
     }
 }

@@ -44,13 +44,22 @@ impl NewService {
         cuts + self.nodes.len() * 40 + 100
     }
 
-    /// One that is asked for: copies go where there are fewest, in as many zones as there are.
-    pub fn draft(map: &ShardMap, name: String, replicas: u32, cuts: Vec<Position>) -> Result<Self, WireError> {
+    /// One that is asked for: copies go where there are fewest, in as many zones as there are, and to nodes that are up if those suffice.
+    pub fn draft(
+        map: &ShardMap,
+        name: String,
+        replicas: u32,
+        cuts: Vec<Position>,
+        is_up: &dyn Fn(NodeId) -> bool,
+    ) -> Result<Self, WireError> {
         if let Err(error) = key::check_service(&name) {
             let text = format!("{error}; nothing was changed");
             return Err(WireError::new(Code::BadRequest, text));
         }
         let mut copies = copies_by_node(map, replicas);
+        if copies.keys().filter(|&&node| is_up(node)).count() >= replicas as usize {
+            copies.retain(|&node, _| is_up(node));
+        }
         if copies.len() <= SETLESS_NODES_MAX {
             return Self::place(map, name, replicas, cuts, &mut copies);
         }
@@ -296,7 +305,7 @@ fn a_new_service_avoids_a_drained_node_if_it_can() {
         map.nodes.insert(id, node);
     }
     let nodes = |replicas| {
-        NewService::draft(&map, "click".into(), replicas, Vec::new())
+        NewService::draft(&map, "click".into(), replicas, Vec::new(), &|_| true)
             .unwrap()
             .nodes
     };

@@ -116,6 +116,7 @@ impl Ledger {
         CopyRules {
             pace: running().map(|op| op.pace).max().unwrap_or(self.settings.pace),
             protect_p99_us: limits.filter(|&limit| limit > 0).min().unwrap_or(0),
+            is_healing: running().any(|op| matches!(op.goal, Goal::Heal { .. } | Goal::Replace { .. })),
         }
     }
 

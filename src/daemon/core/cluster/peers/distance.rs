@@ -78,6 +78,11 @@ impl Distances {
         self.any_is_far = self.peers.values().any(|peer| peer.pace > 1);
     }
 
+    /// When a peer has last answered a ping.
+    pub(super) fn answered(&self, peer: NodeId) -> Time {
+        self.peers.get(&peer).map_or(Time(0), |peer| peer.heard)
+    }
+
     /// Whether some peer is so far that elections take longer.
     pub(crate) fn any_is_far(&self) -> bool {
         self.any_is_far

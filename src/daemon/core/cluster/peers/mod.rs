@@ -5,11 +5,13 @@
 //! * [`distance`]: round trips, and what they mean for elections and for silence.
 //! * [`liveness`]: heartbeats between nodes, which renew the leases of sleeping shards.
 //! * [`links`]: which peers a node of a large cluster keeps connections to.
+//! * [`reach`]: which links between running nodes are broken.
 //! * [`copies`]: how fast snapshots leave this node.
 mod copies;
 mod distance;
 mod links;
 pub(crate) mod liveness;
+mod reach;
 mod standing;
 
 use std::collections::BTreeSet;
@@ -23,7 +25,7 @@ use crate::event::Event;
 use crate::small_map::SmallMap;
 use crate::turn::Turn;
 use crate::waits::Reasons;
-use isx_protocol::id::{Epoch, NodeId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
 use isx_protocol::message::{BlockedEntry, Report};
 use isx_protocol::shard_map::{Membership, ShardMap};
 use isx_protocol::waits::{Object, WaitCode};
@@ -47,6 +49,7 @@ pub(crate) struct Peers {
     pub(crate) distances: Distances,
     pub(crate) standings: Standings,
     pub(crate) copies: Copies,
+    pub(crate) reaches: reach::Reaches,
 }
 
 impl Peers {
@@ -62,6 +65,7 @@ impl Peers {
             distances: Distances::default(),
             standings: Standings::default(),
             copies: Copies::new(now),
+            reaches: Default::default(),
         }
     }
 
@@ -129,6 +133,36 @@ impl Peers {
         lost
     }
 
+    /// Notes which members have left a ping unanswered. Returns whether the broken links have changed.
+    pub(crate) fn renew_reach(&mut self, own: NodeId, map: &ShardMap, now: Time) -> bool {
+        let members = || {
+            map.nodes
+                .values()
+                .filter(|info| info.id != own && info.membership.is_member())
+        };
+        let is_unreached = |&peer: &NodeId| {
+            let since = self
+                .links
+                .watched_since(peer)
+                .map(|since| since.max(self.distances.answered(peer)));
+            since.is_some_and(|since| now.since(since) > self.distances.silent_after(peer))
+        };
+        let (unreached, mut witnesses): (Vec<_>, Vec<_>) = members().map(|info| info.id).partition(is_unreached);
+        // In a large cluster, only the directory's nodes watch every member.
+        let is_directory = |peer| {
+            map.shard(DIRECTORY_SHARD)
+                .is_some_and(|shard| shard.replica_on(peer).is_some())
+        };
+        witnesses
+            .retain(|&peer| peer.host() != own.host() && (self.links.neighbours().is_none() || is_directory(peer)));
+        self.reaches.renew(unreached, &BTreeSet::from_iter(witnesses), now)
+    }
+
+    /// Takes what a peer reports of its links. Returns whether its broken ones have changed.
+    pub(crate) fn reach_reported(&mut self, from: NodeId, report: &Report) -> bool {
+        self.reaches.reported(from, report.reach.as_ref())
+    }
+
     /// When a peer was last heard from.
     pub(crate) fn heard_at(&self, peer: NodeId) -> Option<Time> {
         self.heard.get(&peer).copied()
@@ -168,7 +202,8 @@ impl Peers {
     /// Whether a request can be sent to a peer: over a connection, or over one that is made for it.
     pub(crate) fn is_reachable(&self, peer: NodeId, map: &ShardMap) -> bool {
         let is_member = || map.nodes.get(&peer).is_some_and(|info| info.membership.is_member());
-        self.is_connected(peer) || self.links.dials_on_demand(peer) && is_member()
+        let is_linked = self.is_connected(peer) || self.links.dials_on_demand(peer) && is_member();
+        is_linked && !self.reaches.own().broken.contains(&peer)
     }
 
     /// Whether a peer is missed. A node of a large cluster misses only the peers that it has watched for some time.

@@ -23,7 +23,7 @@ impl Conductor {
             .map
             .nodes
             .values()
-            .filter(|info| info.overlay.intent != Intent::Stay || !see.disk_of(info.id).is_well())
+            .filter(|info| info.overlay.intent != Intent::Stay || !see.keeps_leadership(info.id))
             .map(|info| info.id)
             .collect();
         let within = see.hands_over_within();

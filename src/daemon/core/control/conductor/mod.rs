@@ -241,8 +241,8 @@ impl Conductor {
         self.led.insert(from, (report.led, report.map_version));
     }
 
-    /// A node's disk became healthy or unhealthy.
-    pub(crate) fn disks_changed(&mut self) {
+    /// A node's disk or links became healthy or unhealthy.
+    pub(crate) fn fitness_changed(&mut self) {
         self.load_changes += 1;
     }
 

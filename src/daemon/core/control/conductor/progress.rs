@@ -173,9 +173,8 @@ impl Conductor {
 
 impl Seen<'_> {
     /// What keeps it from being faster, in a few words.
-    pub(super) fn limit_of(&self, op: &Op, tasks: usize, blocked: usize, left: u64) -> String {
+    pub(super) fn limit_of(&self, op: &Op, tasks: usize, left: u64) -> String {
         match op.state {
-            OpState::Running if blocked > 0 && tasks == 0 => "blocked".to_owned(),
             OpState::Running if let Some(node) = self.down_for_merge(&op.goal) => format!("{node}, which is down"),
             OpState::Running if tasks > 0 => self.protecting(op).unwrap_or_else(|| {
                 self.busiest()
@@ -233,11 +232,11 @@ impl Seen<'_> {
 
     /// Whether copies are slowed down for the sake of writes, and in a few words by how much these suffer.
     fn protecting(&self, op: &Op) -> Option<String> {
-        let limit = self.copying.protect_p99_us;
         let ms = |us: u64| us.div_ceil(1_000);
-        let (limit_ms, now_ms) = (ms(limit), ms(self.copying.slowest_p99_us));
-        (limit > 0 && self.copying.lowest_rate < op.pace.bytes_per_second())
-            .then(|| format!("protecting p99 {limit_ms} ms (now {now_ms} ms)"))
+        (self.copying.lowest_rate < op.pace.bytes_per_second()).then(|| match self.copying.suffering {
+            Some((p99, limit)) => format!("protecting p99 {} ms (now {} ms)", ms(limit), ms(p99)),
+            None => "protecting p99, and speeding up again".to_owned(),
+        })
     }
 }
 

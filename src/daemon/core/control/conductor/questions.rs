@@ -60,7 +60,11 @@ impl Conductor {
             Request::CreateService {
                 name, replicas, cuts, ..
             } => Verdict::Propose(DirectoryCommand::CreateService(NewService::draft(
-                see.map, name, replicas, cuts,
+                see.map,
+                name,
+                replicas,
+                cuts,
+                &|node| see.is_up(node),
             )?)),
             Request::BackupDirectory(step) => match *step {
                 DirectoryStep::Catalog => Verdict::Answer(see.directory.answer_catalog(see.clock.wall_ms)),

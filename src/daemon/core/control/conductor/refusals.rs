@@ -20,14 +20,19 @@ pub(super) struct LaidBy {
 
 impl Conductor {
     /// Whether a task is to be taken back, because its shard has refused it for long.
-    pub(super) fn is_laid_by(&mut self, now: Time, task: &Task) -> bool {
+    pub(super) fn is_laid_by(&mut self, see: &super::Seen<'_>, task: &Task) -> bool {
+        let now = see.now();
         if self.rests(now, task.shard, &task.step) {
             return true;
         }
         // A move becomes a bad change if its target's host gets another voter meanwhile.
         let lasting = [Code::TooFewReplicas, Code::BadChange];
+        // The leader has had time to hand over, so no voter reaches the target.
+        let is_cut_off = see.broken_link_of(task).is_some();
         let refusal = self.trouble.get(&task.shard).filter(|trouble| {
-            lasting.iter().any(|code| trouble.code == code.to_string()) && now.since(trouble.first) >= REFUSED_FOR
+            let waited = now.since(trouble.first);
+            lasting.iter().any(|code| trouble.code == code.to_string()) && waited >= REFUSED_FOR
+                || is_cut_off && waited >= CUT_OFF_FOR
         });
         let Some(trouble) = refusal.cloned() else { return false };
         let laid_by = LaidBy {
@@ -71,5 +76,7 @@ fn is_same(one: &TaskStep, other: &TaskStep) -> bool {
 
 /// Longer than an election, a hand-over and a few heartbeats take.
 const REFUSED_FOR: Span = Span::secs(2);
+/// Longer than finding a broken link and handing over take.
+const CUT_OFF_FOR: Span = Span::secs(10);
 /// Time for the planner to do something better with the shard.
 const RESTS_FOR: Span = Span::secs(5);

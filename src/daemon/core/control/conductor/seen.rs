@@ -41,7 +41,7 @@ pub(crate) struct Seen<'a> {
 }
 
 /// What one node is like.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct SeenNode {
     /// When it was last heard from, if ever.
     pub(crate) heard: Option<Time>,
@@ -50,15 +50,15 @@ pub(crate) struct SeenNode {
     /// How long a message and its answer take.
     pub(crate) round_trip: Span,
     pub(crate) disk: DiskHealth,
+    /// The running nodes that it does not reach.
+    pub(crate) broken_links: Vec<NodeId>,
 }
 
 /// How fast snapshots are sent, and what writes suffer from it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Copying {
-    /// The 99th percentile of writes that operators protect; 0 if none. Unit: us.
-    pub(crate) protect_p99_us: u64,
-    /// The 99th percentile on the node with the slowest writes. Unit: us.
-    pub(crate) slowest_p99_us: u64,
+    /// The p99 of the slowest writes that exceed their limit, and that limit. Unit: us.
+    pub(crate) suffering: Option<(u64, u64)>,
     /// The lowest rate that any node holds its snapshots to. Unit: bytes per second.
     pub(crate) lowest_rate: u64,
 }
@@ -80,6 +80,11 @@ impl<'a> Seen<'a> {
                 silent_after: peers.distances.silent_after(node),
                 round_trip: peers.distances.round_trip(node),
                 disk: disks.health_of(node, clock.now),
+                broken_links: match node == config.node {
+                    true => peers.reaches.own().broken.clone(),
+                    false if peers.is_alive(node, clock.now) => peers.reaches.broken_at(node).to_vec(),
+                    false => Vec::new(),
+                },
             };
             (node, seen)
         };
@@ -97,8 +102,7 @@ impl<'a> Seen<'a> {
             disk: (room.total, room.free),
             disks_are_unsettled: disks.are_unsettled(clock.now),
             copying: Copying {
-                protect_p99_us: directory.ledger.copy_rules().protect_p99_us,
-                slowest_p99_us: peers.copies.slowest_writes(),
+                suffering: peers.copies.suffering(),
                 lowest_rate: peers.copies.lowest_rate(),
             },
             focus: None,
@@ -171,6 +175,15 @@ impl<'a> Seen<'a> {
         self.nodes.get(&node).map(|seen| seen.disk).unwrap_or_default()
     }
 
+    pub(super) fn broken_links(&self, node: NodeId) -> &[NodeId] {
+        self.nodes.get(&node).map_or(&[], |seen| &seen.broken_links)
+    }
+
+    /// Whether a node would keep a leadership. One with a bad disk or a broken link passes it on.
+    pub(super) fn keeps_leadership(&self, node: NodeId) -> bool {
+        self.disk_of(node).is_well() && self.broken_links(node).is_empty()
+    }
+
     /// A pause that is longer the more shards there are, so that looking at all of them costs about the same at any size.
     pub(super) fn pause(&self, per_thousand: Span) -> Span {
         Span(per_thousand.0 * self.map.shard_count() as u64 / 1_000)
@@ -212,12 +225,29 @@ impl<'a> Seen<'a> {
         shard.is_some_and(|shard| shard.replica_on(to).is_some() && shard.replica_on(from).is_none())
     }
 
-    /// Whether another voter than `without` is on a node that is up.
-    pub(super) fn has_other_voter(&self, shard: &ShardDescriptor, without: ReplicaId) -> bool {
+    /// Whether another voter can lead while `added` takes the vote of `removed`. If only `added` would keep the leadership, none should.
+    pub(super) fn has_other_voter(&self, shard: &ShardDescriptor, removed: &ReplicaDescriptor, added: NodeId) -> bool {
+        let leads = self
+            .map
+            .leader(shard.id)
+            .is_some_and(|(_, leader)| leader == removed.node);
+        let may_wait = leads && added.host() != removed.node.host() && self.keeps_leadership(added);
         let is_fit = |other: &ReplicaDescriptor| {
-            other.id != without && other.role == ReplicaRole::Voter && self.is_up(other.node)
+            other.id != removed.id
+                && other.role == ReplicaRole::Voter
+                && self.is_up(other.node)
+                && (!may_wait || self.keeps_leadership(other.node))
         };
         shard.replicas.iter().any(is_fit)
+    }
+
+    /// The leader and the target of a task, if the link between them is broken.
+    pub(super) fn broken_link_of(&self, task: &Task) -> Option<(NodeId, NodeId)> {
+        let TaskStep::Swap { add: Some((to, _)), .. } = task.step else {
+            return None;
+        };
+        let (_, leader) = self.map.leader(task.shard)?;
+        self.broken_links(leader).contains(&to).then_some((leader, to))
     }
 
     /// What the tasks under way are to the planner.

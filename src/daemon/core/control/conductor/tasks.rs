@@ -38,7 +38,7 @@ impl Conductor {
             if self.had_trouble(task.shard, RETRY_AFTER, now) || self.is_asked(task.shard) {
                 continue;
             }
-            let is_off = is_off || self.is_laid_by(now, task);
+            let is_off = is_off || self.is_laid_by(see, task);
             let next = match task.step {
                 TaskStep::Swap { add, remove } => self.next_of_swap(see, task, add, remove, is_off),
                 TaskStep::Merge { right } => self.next_of_merge(see, task, right, is_off),
@@ -214,7 +214,7 @@ impl Conductor {
                 // A voter must be there to lead while the votes change hands: where there is no other, the new copy votes
                 // first, and takes over when the old one goes.
                 let removed = removed.filter(|removed| removed.role == ReplicaRole::Voter);
-                if let Some(removed) = removed.filter(|removed| see.has_other_voter(shard, removed.id)) {
+                if let Some(removed) = removed.filter(|removed| see.has_other_voter(shard, removed, added.node)) {
                     changes.push(ReplicaChange::Demote { replica: removed.id });
                 }
                 change(changes)

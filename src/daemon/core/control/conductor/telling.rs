@@ -10,6 +10,7 @@ use isx_placement::check;
 use isx_placement::plan::{Blocker, Goals, Plan, StepKind, plan};
 use isx_placement::price::price;
 use isx_placement::view::{ClusterView, Intent, Moved};
+use isx_protocol::error::Code;
 use isx_protocol::id::{DIRECTORY_SHARD, OpId, ShardId};
 use isx_protocol::op::{Goal, Op, OpBlocker, OpState, OpView, Task, TaskStep};
 use isx_protocol::shard_map::Membership;
@@ -98,6 +99,10 @@ impl Conductor {
             if steps.len() < STEPS_SHOWN {
                 steps.push(see.tell_task(task));
             }
+            if let Some((leader, to)) = see.broken_link_of(task) {
+                blocked.push(told(&Blocker::broken_link(leader.host(), to.host())));
+                continue;
+            }
             let trouble = self.trouble.get(&task.shard);
             if let Some(trouble) = trouble.filter(|trouble| now.since(trouble.first) > TELL_TROUBLE_AFTER) {
                 blocked.push(self.tell_trouble(see, task.shard, trouble));
@@ -109,6 +114,11 @@ impl Conductor {
         if !is_over && tasks == 0 && left > 0 {
             // Nothing is under way: what the planner has to say is what stands in the way.
             blocked.extend(obstacles(view, &op.goal).iter().map(told));
+        }
+        if let (Goal::Move { shard, to, .. } | Goal::AddReplica { shard, to }, 0, false) = (&op.goal, tasks, is_over) {
+            let leader = see.map.leader(*shard).map(|(_, leader)| leader.host());
+            let cut = leader.filter(|&leader| view.is_link_broken(leader, to.host()));
+            blocked.splice(0..0, cut.map(|leader| told(&Blocker::broken_link(leader, to.host()))));
         }
         let mut shown = op.clone();
         if op.state == OpState::Cancelled {
@@ -122,6 +132,14 @@ impl Conductor {
             }
         }
         let speed = self.speed_of(op);
+        // A new replica is refused its vote for as long as it copies, which blocks nothing.
+        let is_stuck = op.state == OpState::Running
+            && !blocked.is_empty()
+            && blocked
+                .iter()
+                .filter(|blocker| blocker.code != Code::NotCaughtUp.to_string())
+                .count()
+                >= tasks;
         // Beyond its first plan, a rebalancing knows only its next steps.
         let is_open_ended = self.rebalancings.contains_key(&op.id) && total > op.total;
         OpView {
@@ -132,8 +150,11 @@ impl Conductor {
             total_bytes,
             speed,
             phases: self.phases_of(see, op),
-            eta_s: eta_of(op, speed, left, left_bytes).filter(|_| !is_open_ended),
-            limited_by: see.limit_of(op, tasks, blocked.len(), left),
+            eta_s: eta_of(op, speed, left, left_bytes).filter(|_| !is_open_ended && !is_stuck),
+            limited_by: match is_stuck {
+                true => "blocked".to_owned(),
+                false => see.limit_of(op, tasks, left),
+            },
             steps,
             blocked,
             tolerance,

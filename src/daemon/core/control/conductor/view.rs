@@ -140,6 +140,7 @@ impl Conductor {
             },
             maintenance: info.overlay.maintenance_until_ms > see.clock.wall_ms,
             disk: see.disk_of(info.id),
+            broken_links: Vec::from_iter(see.broken_links(info.id).iter().map(|node| node.host())),
             disk_total,
             disk_used: disk_total.saturating_sub(disk_free),
         }

@@ -139,7 +139,7 @@ impl Batches {
         batch.bytes += parcel.size();
         batch.parcels.push(parcel);
         batch.pairs.push(Some(from));
-        if batch.bytes >= BATCH_BYTES_MAX
+        if (batch.bytes >= BATCH_BYTES_MAX || batch.parcels.len() >= BATCH_PARCELS_MAX)
             && let Some(full) = self.filling.remove(&(target, is_finish))
         {
             self.send(target, is_finish, full, turn);
@@ -274,9 +274,10 @@ impl Batches {
 }
 
 /// Batches under way from this node to one receiving shard.
-const BATCHES_UNDER_WAY_MAX: usize = 4;
-/// About one full batch of small parcels.
-const UNBLOCKED_PAIRS_MAX: usize = 4_096;
+const BATCHES_UNDER_WAY_MAX: usize = 8;
+/// Its receiver looks at all of them in one step.
+const BATCH_PARCELS_MAX: usize = 256;
+const UNBLOCKED_PAIRS_MAX: usize = BATCH_PARCELS_MAX;
 /// A batch is full behind this. Unit: bytes.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 // At its receivers it is one entry, with the largest letter behind all that still fitted.

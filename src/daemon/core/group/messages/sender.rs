@@ -566,9 +566,9 @@ fn backoff(attempts: u32) -> Span {
 /// A debug build looks at all pairs of a shard after each step while there are so few.
 const CHECKED_PAIRS_MAX: usize = 256;
 /// Pairs looked at for one shard in one step.
-const SEND_PAIRS_MAX: usize = 10_000;
-/// Acknowledgements in one command: of pairs with the longest names as many as an entry has room for.
-const ACKNOWLEDGEMENTS_MAX: usize = 1_000;
+const SEND_PAIRS_MAX: usize = 512;
+/// Acknowledgements in one command, which should fit the work of one entry.
+const ACKNOWLEDGEMENTS_MAX: usize = 256;
 const _: () = assert!(ACKNOWLEDGEMENTS_MAX * (2 * POSITION_BYTES_MAX + 32) <= ENTRY_BYTES_MAX);
 /// How long a majority may take to confirm.
 const CONFIRM_WITHIN: Span = Span::millis(2_000);

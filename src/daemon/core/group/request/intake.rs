@@ -114,8 +114,8 @@ pub(crate) fn note_sample(replica: &mut Replica, request: &Request) {
     }
 }
 
-/// What a write will put into rows, about: most change a row that holds all of the document. Unit: bytes.
-pub(crate) fn made_by(write: &Write, order: KeyOrder, state: &dyn State) -> u64 {
+/// The size of the row that a write reads and writes beside its own bytes: most change one that holds all of the document.
+pub(crate) fn head_bytes(write: &Write, order: KeyOrder, state: &dyn State) -> u64 {
     let bytes = match &write.change {
         Change::Put(_)
         | Change::Post(_)
@@ -135,5 +135,5 @@ pub(crate) fn made_by(write: &Write, order: KeyOrder, state: &dyn State) -> u64 
             state.get(&head).ok().flatten().map_or(0, |head| head.len())
         }
     };
-    (write.change.size() + bytes) as u64
+    bytes as u64
 }

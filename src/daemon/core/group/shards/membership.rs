@@ -69,11 +69,19 @@ impl Shards {
             });
             replica.successor(&nodes)
         };
-        // A node with a slow or short disk would hand the lead back before it is asked.
-        let well = successor_among(seen.disks.well(seen.peers, seen.now));
-        let Some(successor) = well.or_else(|| successor_among(seen.peers.alive(seen.now))) else {
+        // A node with a bad disk or a broken link would hand the lead back before it is asked, unless this one has such a fault too.
+        let (alive, reaches) = (seen.peers.alive(seen.now), &seen.peers.reaches);
+        let mut fit = seen.disks.well(seen.peers, seen.now);
+        fit.retain(|&node| reaches.broken_at(node).is_empty());
+        let is_fit = seen.disks.health(seen.now).is_well() && reaches.own().broken.is_empty();
+        let unfit = successor_among(alive);
+        let Some(successor) = successor_among(fit).or(unfit.filter(|_| !is_fit)) else {
+            let why = unfit.map_or_else(String::new, |other| match reaches.broken_at(other.node) {
+                [] => format!(", because the disk of {} is slow or nearly full", other.node),
+                [end, ..] => format!(", because the link between {} and {end} is broken", other.node),
+            });
             let text = format!(
-                "{} leads {shard} and nobody can take over; nothing was changed",
+                "{} leads {shard} and nobody can take over{why}; nothing was changed",
                 seen.config.node
             );
             return Err(Response::Error(WireError::new(Code::TooFewReplicas, text)));

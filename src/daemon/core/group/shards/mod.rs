@@ -71,8 +71,11 @@ pub(crate) struct Shards {
     pub(crate) by_start: BTreeMap<Position, ShardId>,
     /// Replicas that have work for the next `settle`.
     pub(crate) touched: BTreeSet<ShardId>,
-    /// Entries applied in this turn. Unit: bytes.
-    pub(crate) applied_bytes: usize,
+    /// The [work](isx_state::work) of the entries that this turn has applied.
+    pub(crate) spent: u64,
+    pub(crate) spent_before_last: u64,
+    /// The replicas that the last turn has left with work.
+    pub(crate) behind: usize,
     /// Where the last turn had no time left: the next one begins there.
     pub(crate) left_at: ShardId,
     replays: replay::Replays,
@@ -155,8 +158,8 @@ impl Shards {
     }
 
     /// Whether what is left to apply must wait for the next turn.
-    pub(crate) fn is_turn_over(&self, turn_bytes: usize) -> bool {
-        self.applied_bytes >= turn_bytes
+    pub(crate) fn is_turn_over(&self, turn_work: u64) -> bool {
+        self.spent >= turn_work
     }
 
     /// Whether the replica here stands still for a merge.

@@ -31,14 +31,14 @@ impl Shards {
         self.replays.all > 0
     }
 
-    /// What a replaying replica applies in its round, of a turn's `bytes`. It applies at least one entry. Unit: bytes.
-    pub(crate) fn replay_share(&self, replica: &Replica, bytes: usize) -> Option<usize> {
+    /// What a replaying replica applies in its round, of a turn's `work`. It applies at least one entry.
+    pub(crate) fn replay_share(&self, replica: &Replica, work: u64) -> Option<u64> {
         let Replays { all, leaders } = self.replays;
         // The directory says who may connect, so everything waits for it.
         let shares = replica.is_replaying() && replica.shard.id != DIRECTORY_SHARD;
         shares.then(|| match (replica.is_leader(), leaders) {
-            (_, 0) => bytes / all.max(1),
-            (true, _) => bytes / leaders,
+            (_, 0) => work / all.max(1) as u64,
+            (true, _) => work / leaders as u64,
             (false, _) => 0,
         })
     }

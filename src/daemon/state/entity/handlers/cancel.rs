@@ -56,6 +56,7 @@ fn remove(
     state: &mut dyn State,
 ) -> Result<Option<Queued>, StateError> {
     for number in numbers {
+        state.charge(crate::work::READ);
         let index = number - inbox.header.first;
         let Some(call) = inbox.get(index, state)? else { break };
         if !is_it(&call) {

@@ -115,7 +115,7 @@ impl<'a> Handling<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.state.made() > knobs::made_bytes_max() || self.delta.history.is_full(self.context)
+        self.state.is_spent() || self.state.made() > knobs::made_bytes_max() || self.delta.history.is_full(self.context)
     }
 
     /// The event of an attempt at this message, if history is on.

@@ -165,7 +165,8 @@ pub fn deliver(
             .unwrap_or_else(|| origin(parcel, number + 1));
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
-        if rules.level().exceeds(state.made(), knobs::made_bytes_max())
+        if number > last && state.is_spent()
+            || rules.level().exceeds(state.made(), knobs::made_bytes_max())
             || delta.history.is_full(context)
             || letter.as_ref().is_some_and(may_cause) && outbox::is_choked(&parcel.to, rules.level(), state)?
         {
