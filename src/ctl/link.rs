@@ -2,11 +2,12 @@
 pub(crate) mod access;
 pub(crate) mod gateway;
 pub(crate) mod handlers;
+pub(crate) mod hosts;
 pub(crate) mod inspect;
 #[cfg(test)]
 pub(crate) mod sample;
 mod settings;
-pub(crate) mod statuses;
+mod statuses;
 pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
@@ -104,8 +105,9 @@ impl Cluster {
                 cluster.ask_handlers(env, &client).await;
             }
             if extent != Extent::Statuses && !is_scoped {
-                (cluster.schemas, cluster.settings) =
-                    tokio::join!(cluster.ask_schemas(env, &client), cluster.ask_settings(env, &client));
+                cluster.schemas = cluster.ask_schemas(env, &client).await;
+                let patience = cluster.patience(env);
+                cluster.examine_hosts(&client, patience).await;
             }
         }
         client.close().await;
@@ -194,6 +196,7 @@ impl Cluster {
             takes_stale: env.global.stale,
             relayed,
             timestamp,
+            size: crate::render::text::size,
             ..Survey::new(&map, nodes, answered, silent)
         };
         let has_current_settings = settings::update(client, &mut map, &survey, limit).await;

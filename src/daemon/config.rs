@@ -50,6 +50,8 @@ pub struct Config {
     pub node: NodeId,
     /// Entries of shards' logs that take no effect; not from the file: `isxd run --skip-entry`.
     pub skip_entries: BTreeSet<SkippedEntry>,
+    /// The file that this was loaded from.
+    pub file: Option<PathBuf>,
     /// Its name.
     pub name: String,
     /// Its failure domain.
@@ -219,7 +221,9 @@ impl Config {
             path: path.to_owned(),
             source,
         })?;
-        Self::parse(path, &text, &|name| std::env::var(name).ok())
+        let parsed = Self::parse(path, &text, &|name| std::env::var(name).ok())?;
+        let file = Some(path.to_owned());
+        Ok(Self { file, ..parsed })
     }
 
     /// Checks the text of a file; relative paths are relative to `path`'s directory.
@@ -330,6 +334,7 @@ impl Config {
         let services = first_services(&r, rules, services, founders.len())?;
         Ok(Self {
             skip_entries: BTreeSet::new(),
+            file: None,
             cluster,
             cluster_name,
             node,

@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub const CODES: [(&str, &str); 69] = [
+pub const CODES: [(&str, &str); 73] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -188,6 +188,26 @@ pub const CODES: [(&str, &str); 69] = [
          whether it ran out of memory. A clean restart clears the record.",
     ),
     (
+        "NODE_STALLED",
+        "The operating system kept a node from running for a large part of the time, so the requests of its shards are slow. The usual \
+         causes are a CPU quota, an overloaded hypervisor and swapping. The finding becomes a note after a minute, and ends after ten.",
+    ),
+    (
+        "LINK_FLAPS",
+        "A node has lost and regained contact with its peers at least three times, without a restart. Each time, writes to the shards \
+         that it leads pause. Check its cable, switch port and firewall. The finding becomes a note after a minute, and ends after ten.",
+    ),
+    (
+        "TASK_FAILING",
+        "A node keeps retrying something, such as a snapshot, the export of spans or loading its configuration file. The finding \
+         quotes the last error, and ends with the first success.",
+    ),
+    (
+        "CHECK_FAILED",
+        "A check of `isxctl doctor` fails. This is a warning if the node is running out of file descriptors, and otherwise a note. A \
+         cluster on loopback addresses gets no such notes.",
+    ),
+    (
         "NODE_UNREACHABLE_HERE",
         "A node answers its peers, but not the machine that runs isxctl. The cluster is not affected, so this is a note. \
          Requests from this machine go through the other nodes. Check its firewall, VPN and DNS.",
@@ -334,8 +354,8 @@ pub const CODES: [(&str, &str); 69] = [
     (
         "LINK_DOWN",
         "Two nodes respond to isxctl but are not connected to each other. The cause is a network partition, a \
-         firewall or a recent start. Allow UDP between them on the port of `node.listen`. If the network works, search \
-         their logs for `cannot connect`: one node may refuse the other's certificate.",
+         firewall or a recent start. Allow UDP between them on the port of `node.listen`. The finding quotes the last \
+         attempt to connect. Both nodes give their leaderships to others, so shards keep serving and moving.",
     ),
     (
         "SETTINGS_DIFFER",

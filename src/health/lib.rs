@@ -4,6 +4,7 @@
 #![allow(missing_docs, reason = "internal")]
 pub mod advice;
 pub mod amount;
+pub mod checks;
 pub mod findings;
 pub mod schema_text;
 mod services;

@@ -44,6 +44,9 @@ pub struct Survey {
     /// The same.
     pub schemas: Vec<isx_protocol::schema::bundle::SchemaText>,
     pub settings: BTreeMap<NodeId, Vec<isx_protocol::inspection::Setting>>,
+    pub hosts: BTreeMap<NodeId, crate::checks::Examined>,
+    /// Formats a number of bytes.
+    pub size: fn(u64) -> String,
     /// Formats a time in a finding, given in ms since 1970.
     pub timestamp: fn(u64) -> String,
 }
@@ -129,6 +132,8 @@ impl Default for Survey {
             as_of_ms: 0,
             took_ms: 0,
             timestamp: instant_text,
+            hosts: BTreeMap::new(),
+            size: |bytes| format!("{bytes} B"),
         }
     }
 }
@@ -260,6 +265,18 @@ impl Survey {
                 .cloned()
                 .map(move |observation| (node, observation))
         })
+    }
+
+    /// The last error of a node's task, while that keeps failing.
+    pub fn last_error(&self, node: NodeId, task: &str) -> Option<&str> {
+        self.answered
+            .get(&node)?
+            .observations
+            .iter()
+            .find_map(|seen| match seen {
+                Observation::Failing(failure) if failure.task == task => Some(&*failure.error),
+                _ => None,
+            })
     }
 
     /// Everything that waits, with the node that reports it.

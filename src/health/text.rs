@@ -22,6 +22,11 @@ pub fn span(ms: u64) -> String {
     }
 }
 
+/// A short time, to a tenth of a millisecond.
+pub fn millis(us: u64) -> String {
+    format!("{}.{} ms", us / 1_000, us / 100 % 10)
+}
+
 /// A word as a shell reads it back.
 pub fn quote(word: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);

@@ -44,10 +44,10 @@ pub use self::entity::{
     timer,
 };
 use self::entity::{scan, write};
-#[doc(hidden)]
-pub use self::monitoring::observation;
 use self::monitoring::status;
 pub use self::monitoring::{events, inspection, timeline, trace, verify, waits};
+#[doc(hidden)]
+pub use self::monitoring::{failures, observation};
 pub use self::rpc::{ask, calls, client_record, endpoint, hello, message, request, stranger, target};
 #[doc(hidden)]
 pub use self::rpc::{backup, inbox, journal, liveness, recovery, standby, workflow};

@@ -32,6 +32,7 @@ pub(crate) use self::lock::{Lock, Purpose};
 pub(crate) use self::point::Point;
 pub(crate) use self::process::Process;
 pub(crate) use self::repository::{Repository, Upload, misdated, new_id};
+pub(crate) use self::retries::FAILURES;
 pub(crate) use self::rounds::Chain;
 pub(crate) use self::seal::read_secret;
 pub(crate) use self::spans::Span;

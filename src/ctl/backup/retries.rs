@@ -7,6 +7,14 @@ use object_store::client::{HttpError, HttpErrorKind};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::environment::Notify;
+use crate::render::text::now_ms;
+use isx_protocol::failures::Failures;
+
+/// What this process keeps retrying. A collector and a standby report it to their cluster.
+pub(crate) static FAILURES: Failures = Failures::new();
+const REACH: &str = "reach the destination";
+/// A request that takes longer explains a delay.
+const SLOW: Duration = Duration::from_secs(5);
 
 const RETRY_FOR: Duration = Duration::from_secs(240);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -87,6 +95,7 @@ impl Retries {
             let result = tokio::select! {
             result = request(&progress) => result,
             error = progress.stalled(limit), if self.is_remote => Err(error),
+            never = note_slowness(name, upload_bytes) => match never {},
             };
             self.has_answered
                 .update(|earlier| earlier || progress.reached.get() > 0);
@@ -108,8 +117,10 @@ impl Retries {
             let Some(error) =
                 failure.filter(|error| (is_unanswered || is_overloaded(error)) && began.elapsed() < limit)
             else {
+                FAILURES.succeeded(REACH);
                 return result;
             };
+            FAILURES.failed(REACH, &format!("{name}: {}", root_cause(error)), now_ms());
             if began.elapsed() > CONNECT_FOR && self.reported.get().is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
                 self.reported.set(Some(Instant::now()));
                 let left = limit.saturating_sub(began.elapsed()).as_secs();
@@ -121,6 +132,17 @@ impl Retries {
             sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
+    }
+}
+
+async fn note_slowness(name: &str, upload_bytes: usize) -> std::convert::Infallible {
+    let began = Instant::now();
+    loop {
+        sleep(SLOW).await;
+        let seconds = began.elapsed().as_secs();
+        let error =
+            format!("{name} or the link to it is slow: a request with {upload_bytes} bytes took over {seconds} s");
+        FAILURES.failed("keep up", &error, now_ms());
     }
 }
 

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+
 
 use super::{Cluster, NODE_LIMIT, unexpected, why};
 use crate::environment::Environment;
@@ -12,7 +12,7 @@ use isx_client::Client;
 use isx_protocol::ask;
 use isx_protocol::events::{ClusterEvent, EventFilter};
 use isx_protocol::id::NodeId;
-use isx_protocol::inspection::{Inspected, Setting, Topic};
+use isx_protocol::inspection::{Inspected, Topic};
 use isx_protocol::request::{Request, Response};
 
 /// What each node has answered, or why it has not.
@@ -50,24 +50,9 @@ impl Cluster {
     }
 
     /// No peer relays an inspection.
-    fn reached_directly(&self) -> Vec<NodeId> {
+    pub(super) fn reached_directly(&self) -> Vec<NodeId> {
         let nodes = self.answered.keys().copied();
         nodes.filter(|node| !self.relayed.contains_key(node)).collect()
-    }
-
-    /// The settings of the nodes that answer in time.
-    pub(super) async fn ask_settings(&self, env: &Environment, client: &Client) -> BTreeMap<NodeId, Vec<Setting>> {
-        let ask = async |node| {
-            Some((
-                node,
-                timeout(self.patience(env), client.ask(node, ask::config()))
-                    .await
-                    .ok()?
-                    .ok()?,
-            ))
-        };
-        let answers = futures_util::future::join_all(self.reached_directly().into_iter().map(ask)).await;
-        answers.into_iter().flatten().collect()
     }
 
     /// How long a question that only adds to the picture may take.

@@ -1,7 +1,7 @@
 //! Sizes, times and names as words.
 use std::sync::OnceLock;
 
-pub use isx_health::text::{counted, span};
+pub use isx_health::text::{counted, millis, span};
 use isx_protocol::key::Position;
 
 /// How sizes are written for people.
@@ -81,11 +81,6 @@ pub(crate) fn span_between((least_s, most_s): (u64, u64)) -> String {
     } else {
         format!("{least}-{most}")
     }
-}
-
-/// A short time, to a tenth of a millisecond.
-pub(crate) fn millis(us: u64) -> String {
-    format!("{}.{} ms", us / 1_000, us / 100 % 10)
 }
 
 /// A point in time: RFC 3339, unless the operator chose another style.

@@ -60,7 +60,7 @@ use hyper::header::{ALLOW, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValu
 use hyper::http::request::Parts;
 use hyper::{Method, Response as HttpResponse, StatusCode, Uri, Version};
 
-use crate::metrics::Outcome;
+use crate::metrics::{Format, Outcome};
 use isx_protocol::ask;
 use isx_protocol::codec::DOCUMENT_BYTES_MAX;
 use isx_protocol::error::WireError;
@@ -99,6 +99,9 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     /// Counts bytes against the caller until the result is dropped. Unlike unsent answers, they do not pause its session.
     fn hold(&self, bytes: usize) -> Result<Held, WireError>;
+
+    /// The name of this node.
+    fn name(&self) -> &str;
 
     /// Who asks.
     fn principal(&self) -> &Principal;
@@ -260,6 +263,9 @@ async fn other_routes(
         (["metrics"], &Method::GET | &Method::HEAD) => metrics(call).await,
         ([""], &Method::GET | &Method::HEAD) => Ok(console::redirect()),
         (["console", "schema", service], &Method::GET | &Method::HEAD) => console::schema(call, service).await,
+        (["console", "shard", service, key], &Method::GET | &Method::HEAD) => {
+            console::shard_of(call.node(), service, key).await
+        }
         (["console", "overview"], &Method::GET | &Method::HEAD) => console::overview(call.node()).await,
         (["console", "inboxes", service], &Method::GET | &Method::HEAD) => {
             console::messages::inboxes(call, service, &target).await
@@ -338,7 +344,10 @@ fn not_found(uri: &Uri) -> Problem {
 /// What the node measures.
 async fn metrics(call: &mut Call<'_, impl Node>) -> Result<HttpResponse<Body>, Problem> {
     let protobuf = call.accepts("io.prometheus.client.MetricFamily");
-    let body = Body::from(call.ask(ask::metrics(protobuf)).await?);
+    let own = call.ask(ask::metrics(protobuf)).await?;
+    let format = if protobuf { Format::Protobuf } else { Format::Text };
+    let found = crate::metrics::findings(call.node().name(), &console::findings(call.node()).await, format);
+    let body = Body::from(Bytes::from([own, found].concat()));
     let kind = match protobuf {
         true => "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited",
         false => "text/plain; version=0.0.4; charset=utf-8",

@@ -3,6 +3,8 @@ use std::collections::BTreeMap;
 
 use super::text::{Format, Text, seconds};
 use super::{Histogram, OUTCOMES, Requests, handlers, process};
+use bytes::Bytes;
+use isx_health::findings::Finding;
 use isx_protocol::hello::PROTOCOL_NEWEST;
 use isx_protocol::inbox::HandlerStats;
 use isx_protocol::lanes::LaneStatus;
@@ -137,6 +139,25 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
         status.findings.len(),
     );
     process::tell(&mut text, status.wall_ms.saturating_sub(status.uptime_ms));
+    Response::Metrics(text.finish())
+}
+
+/// The findings of the whole cluster, which the gateway adds to the node's own metrics.
+pub(crate) fn findings(node: &str, found: &[Finding], format: Format) -> Bytes {
+    const NAME: &str = "isx_health_findings";
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+    for finding in found {
+        *counts.entry((finding.code, finding.severity.label())).or_default() += 1;
+    }
+    let mut text = Text::new(node.to_owned(), format);
+    text.family(
+        NAME,
+        "gauge",
+        "The findings of `isxctl health` as this node sees the cluster, by `code` and `severity`.",
+    );
+    for ((code, severity), count) in counts {
+        text.sample(NAME, &[("code", code), ("severity", severity)], count);
+    }
     text.finish()
 }
 

@@ -17,7 +17,7 @@ use isx_protocol::error::{Class, Code};
 use isx_protocol::inbox::HandlerStats;
 use isx_protocol::request::Response;
 
-pub(crate) use self::exposition::{Sources, exposition};
+pub(crate) use self::exposition::{Sources, exposition, findings};
 pub(crate) use self::process::resident_bytes;
 pub(crate) use self::text::Format;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::protobuf::Protobuf;
 use super::{BOUNDS_US, Histogram};
-use isx_protocol::request::Response;
+use bytes::Bytes;
 
 /// How metrics are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,11 +82,11 @@ impl Text {
         self.sample(&format!("{name}_count"), labels, below);
     }
 
-    pub(super) fn finish(self) -> Response {
-        Response::Metrics(match self.protobuf {
+    pub(super) fn finish(self) -> Bytes {
+        match self.protobuf {
             Some(protobuf) => protobuf.finish().into(),
             None => self.text.into(),
-        })
+        }
     }
 }
 

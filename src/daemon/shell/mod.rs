@@ -331,6 +331,7 @@ pub(crate) struct Host {
     signs_joins: bool,
     access: gateway::access::Access,
     spans: telemetry::spans::Spans,
+    attempts: Arc<telemetry::failures::Attempts>,
     overview: crate::http::Overview,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
@@ -411,6 +412,10 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
         tokio::spawn(net::quic::accept(shared.clone(), shared.port.clone()));
         tokio::spawn(pki::credentials::keep(shared.clone(), keeper));
         tokio::spawn(peers::observer::observe(shared.clone()));
+        os::stalls::watch();
+        if let Some(file) = config.file.clone() {
+            tokio::spawn(os::config_file::watch(shared.clone(), file));
+        }
         let reason = driver.run().await;
         shared.peers.say_goodbye(reason.fault().unwrap_or(ASKED_TO_STOP));
         tokio::join!(stop_lanes, shared.port.close());
@@ -489,6 +494,7 @@ fn start<M: Machine>(
         .map_err(system("signals"))?;
     let (lanes, events) = Lanes::new(plan, config.node, &sockets.port).map_err(system("the socket's address"))?;
     let spare_files = os::open_files::spare().saturating_sub(FILES_PER_LANE * other_sockets.len());
+    let attempts = Arc::default();
     let host = Arc::new(Host {
         cluster: config.cluster,
         config: config.clone(),
@@ -496,7 +502,8 @@ fn start<M: Machine>(
         lanes,
         signs_joins: config.ca_key.is_some(),
         places: Arc::new(net::places::Places::new(spare_files)),
-        spans: telemetry::spans::Spans::start(config, &counters),
+        spans: telemetry::spans::Spans::start(config, &counters, &attempts),
+        attempts,
         overview: Default::default(),
         access: gateway::access::Access::new(),
         gateways: Default::default(),

@@ -259,6 +259,9 @@ fn by_probes(cluster: &Survey, node: &NodeInfo) -> (String, String) {
     let (NodeInfo { name, address, .. }, probes) = (node, network::probes(cluster, node.id));
     let (start, host) = (format!("start isxd on {name}"), host_name(address));
     let unresolved = network::unresolved_on(cluster, node.id);
+    let is_dialling = cluster
+        .observations()
+        .any(|(_, seen)| seen == Observation::PeerDials { node: node.id });
     let (cause, remedy) = match host {
         _ if probes.contains(&Reach::OnlySmall) => (SMALL_MTU.to_owned(), raise_mtu(name)),
         _ if is_heard(cluster, node.id) => (
@@ -270,7 +273,15 @@ fn by_probes(cluster: &Survey, node: &NodeInfo) -> (String, String) {
             "its port answers probes, so it is overloaded or its packets are lost".to_owned(),
             format!("check the load and the network of {name}"),
         ),
-        _ if probes.contains(&Reach::Closed) => (
+        _ if is_dialling && probes.contains(&Reach::Closed) => (
+            "it runs and dials its peers, but packets to its address reach a host without isxd, so another host probably has its IP address".to_owned(),
+            format!("find the other host at {address} with `arping`, or the firewall rule that rejects UDP to it"),
+        ),
+        _ if is_dialling && !probes.contains(&Reach::Answers) => (
+            "it runs and dials its peers, but no packet reaches it".to_owned(),
+            format!("allow UDP to {address}, and check that no other host has that address"),
+        ),
+_ if probes.contains(&Reach::Closed) => (
             "no process has its port".to_owned(),
             host.map_or(start.clone(), |host| format!("{start}; if it runs, {}", dns_remedy(host))),
         ),

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use crate::advice::{CODES, OF_RECOVERY};
 use crate::text::span;
 use crate::{Amount, Survey, command};
-use isx_protocol::id::NodeId;
+
 use isx_protocol::op::{OpState, OpView};
 use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::{Membership, NodeInfo};
@@ -94,10 +94,15 @@ pub fn findings(cluster: &Survey, work: Option<&[OpView]>) -> Vec<Finding> {
     for (&node, status) in &cluster.answered {
         // `shards::look` reports shards without a leader. A single node may remember leaders that are gone.
         let mut lost = status.replicas.iter().filter(|copy| copy.leader.is_none());
-        let is_cut_off = lost.any(|copy| leaders.contains_key(&copy.shard.id));
+        // A broken link is the finding for a leader behind it.
+        let is_cut_off = lost.any(|copy| leaders.contains_key(&copy.shard.id))
+            && !cluster
+                .answered
+                .keys()
+                .any(|&other| network::is_broken(cluster, node, other));
         own_findings(&cluster.node_name(node), status, is_cut_off, &mut told, &mut found);
-        links(cluster, node, status, &mut found);
     }
+    network::links(cluster, &mut found);
     waits::look(cluster, &mut found);
     rules::look(cluster, &mut found);
     clocks(cluster, &mut found);
@@ -154,6 +159,10 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
         "REPLICA_DAMAGED",
         "REPLICA_QUARANTINED",
     ];
+    const FOLLOWERS: [(&str, &str); 2] = [
+        ("BACKUP_BEHIND", "isxctl backup follow"),
+        ("STANDBY_BEHIND", "isxctl standby follow"),
+    ];
     let begins = |code: &&&str| text.starts_with(**code);
     if let Some(code) = OF_RECOVERY.iter().chain(&["LOG_RECOVERED"]).find(begins) {
         let severity = match *code {
@@ -162,10 +171,16 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
             _ => Severity::Warn,
         };
         (code, severity, command!("isxctl health {}", code))
-    } else if let Some(code) = ["BACKUP_OVERDUE", "BACKUP_FAILED", "BACKUP_BEHIND", "STANDBY_BEHIND"]
-        .iter()
-        .find(begins)
-    {
+    } else if let Some((code, service)) = FOLLOWERS.iter().find(|(code, _)| text.starts_with(code)) {
+        let next = match text.contains("last error") {
+            true => format!("correct that error where `{service}` runs, and start it if it has stopped"),
+            false if *code == "STANDBY_BEHIND" => {
+                format!("start `{service}`; if it runs, check the health of its source")
+            }
+            false => format!("start `{service} --to DEST`, or its systemd unit"),
+        };
+        (code, Severity::Warn, next)
+    } else if let Some(code) = ["BACKUP_OVERDUE", "BACKUP_FAILED"].iter().find(begins) {
         (code, Severity::Warn, command!("isxctl health {}", code))
     } else if let Some(code) = ["RESTORE_UNFINISHED", "CLUSTER_RETIRED"].iter().find(begins) {
         (code, Severity::Critical, command!("isxctl health {}", code))
@@ -318,29 +333,6 @@ fn own_findings(name: &str, status: &NodeStatus, is_cut_off: bool, told: &mut BT
         }
     }
 }
-
-fn links(cluster: &Survey, node: NodeId, status: &NodeStatus, found: &mut Found) {
-    let name = cluster.node_name(node);
-    for peer in status.peers.iter().filter(|peer| !peer.connected) {
-        let Some(other) = cluster.answered.get(&peer.node) else {
-            continue;
-        };
-        let has_moved = [node, peer.node]
-            .into_iter()
-            .any(|node| hosts::reported(cluster, node).is_some());
-        if !has_moved && status.uptime_ms >= NEW_MS && other.uptime_ms >= NEW_MS {
-            let what = format!("{name} has no connection to {}", cluster.node_name(peer.node));
-            let next = format!(
-                "allow UDP between {name} and {}, or check their logs for a refused certificate",
-                cluster.node_name(peer.node)
-            );
-            found.add("LINK_DOWN", Severity::Warn, peer.heard_ms_ago, what, next);
-        }
-    }
-}
-
-/// A node that has just started need not have found the others. Unit: ms.
-const NEW_MS: u64 = 2_000;
 
 /// The answers were given within `took_ms`, so clocks that agree differ by that at most.
 fn clocks(cluster: &Survey, found: &mut Found) {

@@ -2,11 +2,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::hosts::Diagnosis;
+use super::hosts::{self, Diagnosis};
+use super::{Found, Severity, nodes};
 use crate::Survey;
+use crate::text::span;
+use isx_protocol::failures::connect_to;
 use isx_protocol::id::NodeId;
 use isx_protocol::observation::{Observation, Reach};
-use isx_protocol::waits::some_of;
+use isx_protocol::waits::{Object, WaitCode, some_of};
+
+/// So many silences of a running node are no accident.
+const FLAPS: usize = 3;
+/// A silence that ends so soon after a node's start was its restart. Unit: ms.
+const START_MS: u64 = 10_000;
 
 pub(super) const SMALL_MTU: &str = "the path drops datagrams of 1,200 bytes, and passes small ones";
 
@@ -26,11 +34,17 @@ fn blamed(
     node: NodeId,
     faulty: impl Fn(Observation) -> Option<(NodeId, u64)>,
 ) -> BTreeMap<NodeId, u64> {
+    blame(
+        node,
+        cluster
+            .observations()
+            .filter_map(|(from, seen)| Some((from, faulty(seen)?))),
+    )
+}
+
+fn blame(node: NodeId, faulty: impl Iterator<Item = (NodeId, (NodeId, u64))>) -> BTreeMap<NodeId, u64> {
     let mut paths: BTreeMap<NodeId, BTreeMap<NodeId, u64>> = BTreeMap::new();
-    for (from, (to, figure)) in cluster
-        .observations()
-        .filter_map(|(from, seen)| Some((from, faulty(seen)?)))
-    {
+    for (from, (to, figure)) in faulty {
         for (one, other) in [(from, to), (to, from)] {
             let worst = paths.entry(one).or_default().entry(other).or_default();
             *worst = figure.max(*worst);
@@ -74,6 +88,79 @@ pub(super) fn between_nodes(cluster: &Survey, node: NodeId) -> Option<(&'static 
     );
     let remedy = format!("repair the network of {name}; `ip -s link` and `netstat -su` show drops");
     Some(("PACKET_LOSS", Diagnosis { what, remedy }))
+}
+
+/// For a node that has fallen silent and returned several times, without a restart.
+pub(super) fn flapping(cluster: &Survey, node: NodeId) -> Option<(&'static str, Severity, Diagnosis)> {
+    let ran_ms = |node| cluster.answered.get(&node).map_or(u64::MAX, |status| status.uptime_ms);
+    let mut silences: BTreeMap<(NodeId, NodeId), Vec<u64>> = BTreeMap::new();
+    for (from, seen) in cluster.observations() {
+        if let Observation::WasSilent { node: to, ago_ms } = seen
+            && ago_ms + START_MS < ran_ms(from).min(ran_ms(to))
+        {
+            silences.entry((from, to)).or_default().push(ago_ms);
+        }
+    }
+    silences.retain(|_, ages| ages.len() >= FLAPS);
+    let paths = blame(
+        node,
+        silences
+            .iter()
+            .map(|(&(from, to), ages)| (from, (to, ages.len() as u64))),
+    );
+    let own = silences.iter().filter(|((from, to), _)| [*from, *to].contains(&node));
+    let (name, ago_ms) = (cluster.node_name(node), *own.flat_map(|(_, ages)| ages).min()?);
+    let what = format!(
+        "lost contact with {} at least {} times in ten minutes, last {} ago",
+        some_of(paths.keys().map(|&other| cluster.node_name(other))),
+        paths.values().max()?,
+        span(ago_ms)
+    );
+    let remedy = format!(
+        "repair the network of {name}, or find what suspends it; `ip -s link` and `dmesg` show a link that flaps"
+    );
+    Some(("LINK_FLAPS", nodes::severity_after(ago_ms), Diagnosis { what, remedy }))
+}
+
+/// Whether two running nodes do not hear each other, and no fault of either explains that.
+pub(super) fn is_broken(cluster: &Survey, one: NodeId, other: NodeId) -> bool {
+    let misses = |from, to| {
+        let mut waits = cluster.answered.get(&from).into_iter().flat_map(|status| &status.waits);
+        waits.any(|wait| wait.code == WaitCode::NodeSilent && wait.of == Object::Node(to) && wait.is_overdue())
+    };
+    (cluster.is_link_down(one, other) || misses(one, other) || misses(other, one))
+        && [one, other]
+            .iter()
+            .all(|&node| cluster.answered.contains_key(&node) && hosts::reported(cluster, node).is_none())
+}
+
+/// One finding for each node whose absence would leave no broken link.
+pub(super) fn links(cluster: &Survey, found: &mut Found) {
+    let mut rest = Vec::from_iter(cluster.answered.keys().copied());
+    for node in isx_protocol::links::cut_off(rest.clone(), |one, other| is_broken(cluster, one, other)) {
+        rest.retain(|&other| other != node);
+        let lost = || rest.iter().copied().filter(|&other| is_broken(cluster, node, other));
+        let (name, others) = (
+            cluster.node_name(node),
+            some_of(lost().map(|other| cluster.node_name(other))),
+        );
+        let error = lost().find_map(|other| {
+            let own = cluster.last_error(node, &connect_to(other));
+            own.or(cluster.last_error(other, &connect_to(node)))
+        });
+        let error = error
+            .map(|error| format!("; the last attempt failed: {error}"))
+            .unwrap_or_default();
+        found.add(
+            "LINK_DOWN",
+            Severity::Warn,
+            lost()
+                .filter_map(|other| cluster.unheard_ms(node, other).max(cluster.unheard_ms(other, node)))
+                .max(),
+            format!("{name} has no connection to {others}{error}"),
+            format!("allow UDP between {name} and {others}"),
+        );
+    }
 }
 
 /// For a node that answers its peers, but not this machine.

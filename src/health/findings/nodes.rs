@@ -1,14 +1,17 @@
-//! Findings about single nodes: those that this machine cannot reach, newcomers, crashes, and settings that differ.
+//! Findings about single nodes: their own faults, their machines, newcomers, and settings that differ.
 use std::collections::BTreeMap;
 
 use super::hosts::{self, Diagnosis};
 use super::network;
 use super::{Found, Severity};
 use crate::Survey;
+use crate::checks::{self, Check};
 use crate::command;
 use crate::text::{counted, span};
+use isx_protocol::failures::connect_to;
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::Setting;
+use isx_protocol::member::is_loopback;
 use isx_protocol::observation::Observation;
 use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::{Membership, NodeInfo};
@@ -18,6 +21,9 @@ use isx_protocol::waits::some_of;
 const CRASHES_WITHIN_MS: u64 = 3_600_000;
 /// So many crashes are a loop, until the node has run for twice their mean interval.
 const CRASH_LOOP: usize = 3;
+const RECENT_MS: u64 = 60_000;
+/// A task that has failed for less may just have met a restart. Unit: ms.
+const FAILING_MS: u64 = 4_000;
 /// Settings that are each node's own.
 const INDIVIDUAL: [&str; 6] = ["cluster.", "node.", "tls.", "dev.", "http.key", "network.mtu_max"];
 /// Of these it matters only whether they are set.
@@ -30,6 +36,69 @@ pub(super) fn look(cluster: &Survey, found: &mut Found) {
         }
     }
     settings(cluster, found);
+    machines(cluster, found);
+}
+
+/// The checks of `doctor` that fail, unless another finding reports the same.
+fn machines(cluster: &Survey, found: &mut Found) {
+    const REPORTED_ELSEWHERE: [&str; 5] = ["answers", "network", "certificate", "version", "clock"];
+    // A cluster on one machine is a trial, which needs no advice for production.
+    let is_trial = cluster.nodes.iter().all(|node| is_loopback(&node.address));
+    let mut groups: BTreeMap<_, Vec<Check>> = BTreeMap::new();
+    for check in checks::all(cluster, &Vec::from_iter(cluster.hosts.keys().copied())) {
+        if let Some(fix) = check.fix.clone()
+            && (check.is_urgent || !is_trial && !REPORTED_ELSEWHERE.contains(&check.name))
+        {
+            groups
+                .entry((check.name, check.is_urgent, fix))
+                .or_default()
+                .push(check);
+        }
+    }
+    for ((name, is_urgent, fix), failed) in groups {
+        let nodes = some_of(failed.iter().map(|check| &check.node));
+        let severity = if is_urgent { Severity::Warn } else { Severity::Note };
+        found.add(
+            "CHECK_FAILED",
+            severity,
+            None,
+            format!("{name} on {nodes}: {}", failed[0].detail),
+            fix,
+        );
+    }
+}
+
+/// A fault that comes and goes is a warning while it is recent.
+pub(super) fn severity_after(ago_ms: u64) -> Severity {
+    if ago_ms < RECENT_MS {
+        Severity::Warn
+    } else {
+        Severity::Note
+    }
+}
+
+/// What a node has observed of itself.
+fn own_faults(cluster: &Survey, node: &NodeInfo) -> impl Iterator<Item = (&'static str, Severity, Diagnosis)> {
+    let (name, status) = (&node.name, cluster.answered.get(&node.id));
+    // `NODE_DOWN` and `LINK_DOWN` report these.
+    let is_dial = |task: &str| cluster.nodes.iter().any(|peer| task == connect_to(peer.id));
+    let observations = status.into_iter().flat_map(|status| &status.observations);
+    observations.filter_map(move |seen| match seen {
+        Observation::Failing(failure) if failure.lasted_ms() >= FAILING_MS && !is_dial(&failure.task) => {
+            let what = format!("cannot {}: {}", failure.task, failure.error);
+            let remedy = format!("correct the cause of that error on {name}; the node retries by itself");
+            Some(("TASK_FAILING", Severity::Warn, Diagnosis { what, remedy }))
+        }
+        &Observation::Stalled { percent, ago_ms } => {
+            let what = format!(
+                "got no CPU for about {percent} % of the time, last {} ago",
+                span(ago_ms)
+            );
+            let remedy = format!("check the CPU quota, the load and the swapping on {name} and on its hypervisor");
+            Some(("NODE_STALLED", severity_after(ago_ms), Diagnosis { what, remedy }))
+        }
+        _ => None,
+    })
 }
 
 pub fn of_node(cluster: &Survey, node: &NodeInfo) -> Vec<(&'static str, Severity, Diagnosis)> {
@@ -41,10 +110,16 @@ pub fn of_node(cluster: &Survey, node: &NodeInfo) -> Vec<(&'static str, Severity
         .answered
         .get(&node.id)
         .and_then(|status| crashes(&node.name, status));
-    [unreachable, crashed, newcomer(cluster, node)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        unreachable,
+        crashed,
+        newcomer(cluster, node),
+        network::flapping(cluster, node.id),
+    ]
+    .into_iter()
+    .flatten()
+    .chain(own_faults(cluster, node))
+    .collect()
 }
 
 fn newcomer(cluster: &Survey, node: &NodeInfo) -> Option<(&'static str, Severity, Diagnosis)> {

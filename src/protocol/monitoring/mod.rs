@@ -1,5 +1,8 @@
 //! What nodes report about themselves.
 pub mod events;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "internal")]
+pub mod failures;
 pub mod inspection;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "internal")]

@@ -41,6 +41,14 @@ pub enum Observation {
     PacketLoss { node: NodeId, percent: u64 },
     /// A run of this node has ended with a fault. The time is that of the next start, if it ended without a word.
     Exited { why: String, at_ms: u64 },
+    /// A task of this node keeps failing.
+    Failing(crate::failures::Failure),
+    /// A peer was silent for seconds, and has been heard again.
+    WasSilent { node: NodeId, ago_ms: u64 },
+    /// A peer that is not connected keeps trying to connect.
+    PeerDials { node: NodeId },
+    /// The operating system did not run this node for a part of the time.
+    Stalled { percent: u64, ago_ms: u64 },
 }
 
 /// One printable line of bounded length.

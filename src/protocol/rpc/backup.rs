@@ -150,6 +150,8 @@ pub enum DirectoryStep {
     Retire { successor: String },
     /// Removes that record, if it names this cluster.
     Reinstate { successor: String },
+    /// Sets or clears the last error of `backup follow` or `standby follow`.
+    FollowerFailed { error: Option<String> },
 }
 
 /// A command whose failure is a finding.
@@ -411,6 +413,7 @@ impl DirectoryStep {
             Self::AddDestination { id, .. } => format!("accept destination {id}"),
             Self::Retire { successor } => format!("retire in favour of cluster {successor}"),
             Self::Reinstate { successor } => format!("abort the promotion of cluster {successor}"),
+            Self::FollowerFailed { .. } => "report an error".to_owned(),
             Self::ForgetDestination { .. } => "forget a destination".to_owned(),
             Self::SetTokens(tokens) => format!("restore {} tokens", tokens.len()),
             Self::Begin { backup, .. } => format!("restore backup {backup}"),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Switch, within};
 use crate::command::node::add;
-use crate::command::node::restart::{check_links, restart_order};
+use crate::command::node::restart::{check_configurations, check_links, restart_order};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -268,6 +268,7 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
             let nodes = Vec::from_iter(found.iter().map(|(id, _)| *id));
             ask(&client, Request::MayStop { nodes: nodes.clone() }).await?;
             check_links(&cluster, &nodes)?;
+            check_configurations(&cluster, &nodes)?;
             let document = json!({"schema": "isx.node.ok-to-stop/1", "ok": true, "nodes": names});
             env.print_either(&document, &safe_to_stop(&cluster, &names.join(", ")))
         }

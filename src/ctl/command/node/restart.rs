@@ -28,6 +28,20 @@ pub(crate) async fn restart_order(env: &Environment, cluster: &Cluster, client: 
     Ok(ended)
 }
 
+/// Refuses to stop a node that would not start again.
+pub(crate) fn check_configurations(cluster: &Cluster, stopped: &[NodeId]) -> Result<(), CtlError> {
+    for &node in stopped {
+        if let Some(error) = cluster.last_error(node, isx_protocol::failures::LOAD_CONFIGURATION) {
+            let name = cluster.node_name(node);
+            let text = format!("{name} can't be stopped now, because it would not start again: {error}");
+            return Err(CtlError::new(exit::REFUSED, text).next(format!(
+                "correct the configuration on {name}; `isxd check-config` tests it"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to stop nodes if a shard's other voters cannot reach each other. The directory knows only the links of each leader.
 pub(super) fn check_links(cluster: &Cluster, stopped: &[NodeId]) -> Result<(), CtlError> {
     for shard in cluster.shards.values() {

@@ -14,6 +14,7 @@ use crate::render::json::camel;
 use crate::render::shell::command;
 use crate::render::table::{Cell, Format, Listing};
 use crate::render::text::{counted, millis, size, span, summary, timestamp};
+pub(crate) use isx_health::checks::disk_used;
 use isx_protocol::id::NodeId;
 use isx_protocol::lanes::LaneState;
 use isx_protocol::observation::{HOST_LOST, KILLED};
@@ -85,13 +86,6 @@ impl Seen<'_> {
             (None, None) => "-".to_owned(),
         }
     }
-}
-
-/// Unit: percent, rounded up.
-pub(crate) fn disk_used(status: &NodeStatus) -> Option<u64> {
-    let total = u128::from(status.disk_total_bytes);
-    let used = status.disk_total_bytes.saturating_sub(status.disk_free_bytes);
-    (total > 0).then(|| (u128::from(used) * 100).div_ceil(total) as u64)
 }
 
 fn certificate_ends_ms(status: &NodeStatus) -> Option<u64> {

@@ -8,9 +8,12 @@ use isx_health::Survey;
 use isx_health::findings::{Finding, Severity, findings};
 use isx_protocol::shard_map::MapView;
 
+pub(super) fn find(known: &Known, map: &MapView) -> Vec<Finding> {
+    findings(&survey(known, map), known.current_ops())
+}
+
 /// `Health` in `page/types.d.ts`.
-pub(super) fn json(known: &Known, map: &MapView) -> Value {
-    let found = findings(&survey(known, map), known.current_ops());
+pub(super) fn json(found: &[Finding]) -> Value {
     let worst = found.iter().map(|finding| finding.severity).max();
     json!({"verdict": Severity::word(worst), "findings": found.iter().map(finding).collect::<Value>()})
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::health;
 use crate::http::call::name_of;
 use crate::metrics::timeline::Merged;
+use isx_health::findings::Finding;
 use isx_protocol::activity::ActivityItem;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::inbox::{HandlerStats, InboxResponse};
@@ -20,6 +21,8 @@ use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ShardDescriptor};
 
 /// Beyond so many, only the shards in trouble and the busiest are shown.
 const SHARDS_MAX: usize = 1_000;
+
+const ENDED_OPS_MAX: usize = 5;
 
 /// Answers, each with the time of its round. Unit: ms since 1970.
 #[derive(Clone, Default)]
@@ -62,7 +65,11 @@ impl Known {
         for (question, answer) in answers {
             match answer {
                 Response::Status(status) => drop(self.statuses.insert(status.node, (now_ms, status.into()))),
-                Response::Ops(ops) => self.ops = Some((now_ms, ops)),
+                Response::Ops(mut ops) => {
+                    ops.sort_by_key(|view| (view.op.state.is_over(), Reverse(view.op.ended_ms)));
+                    ops.truncate(ops.partition_point(|view| !view.op.state.is_over()) + ENDED_OPS_MAX);
+                    self.ops = Some((now_ms, ops));
+                }
                 Response::Schemas(records) => self.schemas = records.into_iter().map(|record| record.schema).collect(),
                 Response::Inbox(answer) => {
                     if let (Some(node), InboxResponse::Stats(stats)) = (question.addressee(), *answer) {
@@ -103,7 +110,7 @@ impl Known {
     }
 
     /// What the page reads: `Overview` in `page/types.d.ts`.
-    pub(super) fn json(&self, map: &MapView, parked: &[ActivityItem]) -> Value {
+    pub(super) fn json(&self, map: &MapView, parked: &[ActivityItem], found: &[Finding]) -> Value {
         let nodes = map.nodes.iter().filter(|node| node.membership != Membership::Gone);
         let mut timeline = Merged::new(self.asked_ms);
         let mut charted = 0;
@@ -118,7 +125,7 @@ impl Known {
         let is_complete = self.handlers.len() == members.count() && !handlers.iter().any(|stats| stats.is_partial);
         json!({
             "at": self.asked_ms,
-            "health": health::json(self, map),
+            "health": health::json(found),
             "handlers": handlers.iter().map(handler).collect::<Value>(),
             "handlersComplete": is_complete,
             "services": map.services.iter().map(|service| &*service.name).collect::<Value>(),
@@ -146,7 +153,7 @@ impl Known {
         });
         json!({
             "id": node.id.0, "name": node.name, "zone": node.zone, "membership": node.membership,
-            "answers": self.answers(node.id), "status": status,
+            "intent": node.overlay.intent, "answers": self.answers(node.id), "status": status,
         })
     }
 
@@ -210,6 +217,7 @@ fn op(view: &OpView) -> Value {
         .map(|blocker| json!({"why": blocker.text, "next": blocker.next}));
     json!({
         "id": view.op.id.to_string(), "goal": view.op.goal.to_string(), "state": view.op.state.to_string(), "by": view.op.by,
+        "endedAt": view.op.state.is_over().then_some(view.op.ended_ms), "result": view.op.result,
         "done": view.done, "total": view.total, "limitedBy": view.limited_by, "blocked": blocked.collect::<Value>(),
     })
 }

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Response as HttpResponse, StatusCode};
 use serde_json::json;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
 
 use self::known::Known;
@@ -22,12 +22,15 @@ use super::body::Body;
 use super::call::{Call, wall_ms};
 use super::entity::{Answer, unexpected};
 use super::problem::Problem;
+use isx_health::findings::Finding;
 use isx_protocol::activity::{ActivityFilter, ActivityItem};
 use isx_protocol::ask;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::KeyRange;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::MapView;
+use isx_state::limits::MESH_NODES_MAX;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -46,6 +49,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("main.js", include_str!("page/main.js")),
     ("messages.js", include_str!("page/messages.js")),
     ("overview.js", include_str!("page/overview.js")),
+    ("runs.js", include_str!("page/runs.js")),
     ("search.js", include_str!("page/search.js")),
     ("service.js", include_str!("page/service.js")),
     ("shards.js", include_str!("page/shards.js")),
@@ -73,6 +77,7 @@ pub(crate) struct Overview(Mutex<Cached>);
 struct Cached {
     known: Known,
     text: Bytes,
+    findings: Vec<Finding>,
     fresh_until: Option<Instant>,
 }
 
@@ -104,13 +109,42 @@ pub(super) async fn schema(call: &mut Call<'_, impl Node>, service: &str) -> Ans
     let records = call.look(ask::schemas(None)).await?;
     let found = records.iter().find(|record| record.schema.service == service);
     let found = found.map(|record| {
-        let children = record.schema.parse().map(|schema| schema.children).unwrap_or_default();
-        let relations: Vec<_> = children.iter().map(|relation| &relation.field).collect();
+        let schema = record.schema.parse().ok();
+        let relations = Vec::from_iter(
+            schema
+                .iter()
+                .flat_map(|schema| &schema.children)
+                .map(|relation| &relation.field),
+        );
         json!({
             "version": record.schema.version, "by": record.by, "text": record.schema.text, "relations": relations,
+            "isWorkflow": schema.as_ref().is_some_and(|schema| schema.workflow().is_some()),
         })
     });
+    if found.is_none()
+        && !call
+            .look(ask::map())
+            .await?
+            .services
+            .iter()
+            .any(|known| known.name == service)
+    {
+        return Err(Problem::refused(WireError::new(
+            Code::NoService,
+            format!("there is no service `{service}`"),
+        )));
+    }
     Ok(answer("application/json", json!(found).to_string().into()))
+}
+
+/// The id of the shard that holds an entity, or `null`.
+pub(super) async fn shard_of(node: &impl Node, service: &str, key: &str) -> Answer {
+    let holds = |range: &KeyRange| range.service() == service && range.contains(&range.order().position(service, key));
+    let found = map(node).await?.shards.into_iter().find(|shard| holds(&shard.range));
+    Ok(answer(
+        "application/json",
+        json!(found.map(|shard| shard.id.to_string())).to_string().into(),
+    ))
 }
 
 fn answer(kind: &'static str, body: Bytes) -> HttpResponse<Body> {
@@ -132,6 +166,33 @@ pub(super) async fn overview(node: &impl Node) -> Answer {
         );
         return Err(Problem::refused(WireError::new(Code::Forbidden, text)));
     }
+    Ok(answer("application/json", refreshed(node).await?.text.clone()))
+}
+
+/// The cluster's findings for `/metrics`. Each costs a question to every node, so in a large cluster only the directory's nodes have them.
+pub(super) async fn findings(node: &impl Node) -> Vec<Finding> {
+    let surveys = async || {
+        let Response::Map(map) = ask(node, Request::Map).await else {
+            return false;
+        };
+        let mut voters = map
+            .shards
+            .iter()
+            .filter(|shard| shard.id == DIRECTORY_SHARD)
+            .flat_map(|shard| &shard.replicas);
+        map.nodes.iter().filter(|each| each.membership.is_member()).count() <= MESH_NODES_MAX
+            || voters.any(|replica| replica.node.host() == node.id())
+    };
+    match !node.has_scope() && surveys().await {
+        true => refreshed(node)
+            .await
+            .map(|cached| cached.findings.clone())
+            .unwrap_or_default(),
+        false => Vec::new(),
+    }
+}
+
+async fn refreshed(node: &impl Node) -> Result<MutexGuard<'_, Cached>, Problem> {
     let mut cached = node.overview().0.lock().await;
     if cached.fresh_until.is_none_or(|until| until <= Instant::now()) {
         let map = map(node).await?;
@@ -141,7 +202,7 @@ pub(super) async fn overview(node: &impl Node) -> Answer {
         let questions: Vec<_> = members
             .map(|member| Request::StatusOf(member.id))
             .chain(handlers.map(|member| Request::HandlerStats(member.id)))
-            .chain([Request::ListOps { all: false }, Request::ShowSchemas { service: None }])
+            .chain([Request::ListOps { all: true }, Request::ShowSchemas { service: None }])
             .collect();
         let began = Instant::now();
         let answers = questions.iter().zip(ask_all(node, &questions).await);
@@ -154,13 +215,16 @@ pub(super) async fn overview(node: &impl Node) -> Answer {
         .await;
         // This may be the core's thread.
         let known = cached.known.clone();
-        let text = spawn_blocking(move || known.json(&map, &parked).to_string()).await;
-        cached.text = text
-            .map_err(|error| Problem::refused(WireError::new(Code::Internal, error.to_string())))?
-            .into();
+        let judged = spawn_blocking(move || {
+            let found = health::find(&known, &map);
+            (known.json(&map, &parked, &found).to_string().into(), found)
+        });
+        (cached.text, cached.findings) = judged
+            .await
+            .map_err(|error| Problem::refused(WireError::new(Code::Internal, error.to_string())))?;
         cached.fresh_until = Some(Instant::now() + fresh_for);
     }
-    Ok(answer("application/json", cached.text.clone()))
+    Ok(cached)
 }
 
 /// One attempt. Other consoles wait meanwhile, so it ends in time even if this caller's session stands still.

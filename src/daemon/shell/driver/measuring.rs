@@ -226,6 +226,8 @@ impl Driver {
             .iter()
             .chain(&self.shared.exits)
             .cloned()
+            .chain(self.shared.attempts.observations())
+            .chain(crate::shell::os::stalls::observation())
             .collect();
         status.findings.extend(self.address_finding(status.uptime_ms));
         status.gateway = self.shared.urls.iter().find(|url| url.starts_with("https:")).cloned();

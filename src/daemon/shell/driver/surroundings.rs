@@ -28,7 +28,9 @@ impl Driver {
         let lanes = &self.shared.lanes;
         lanes.set_files_lost(self.shared.node.lane(), self.data_files.are_lost());
         self.node.set_files_lost(lanes.has_lost_files());
-        match self.data_files.file_system(&self.shared.data_dir) {
+        let stat = self.data_files.file_system(&self.shared.data_dir);
+        self.shared.attempts.note("read the free space of its disk", &stat);
+        match stat {
             // ramfs and some FUSE file systems report no size.
             Ok(stat) if stat.f_blocks == 0 => {}
             Ok(stat) => {
@@ -42,7 +44,7 @@ impl Driver {
                 };
                 self.step(clock, input);
             }
-            Err(error) => tracing::warn!("free disk space is not known: {error}"),
+            Err(_) => {}
         }
     }
 

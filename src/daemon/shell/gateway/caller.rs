@@ -150,6 +150,10 @@ impl Node for Arc<Caller> {
         self.shared.access.is_in_scope(&self.session.principal.name, entity)
     }
 
+    fn name(&self) -> &str {
+        &self.shared.config.name
+    }
+
     fn overview(&self) -> &http::Overview {
         &self.shared.overview
     }

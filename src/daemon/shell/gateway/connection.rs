@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::header::{
-    AUTHORIZATION, CACHE_CONTROL, COOKIE, HeaderMap, HeaderValue, LOCATION, SET_COOKIE, WWW_AUTHENTICATE,
+    ACCEPT, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, COOKIE, HeaderMap, HeaderValue, LOCATION, SET_COOKIE,
+    WWW_AUTHENTICATE,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -259,6 +260,16 @@ impl Connection {
             true => r#"Bearer realm="isx", error="invalid_token""#,
             false => r#"Bearer realm="isx""#,
         };
+        let accepted = request.headers().get(ACCEPT).map_or(&[][..], HeaderValue::as_bytes);
+        // A browser shows this to a person.
+        if accepted.starts_with(b"text/html") {
+            let answer = Response::builder()
+                .status(StatusCode::UNAUTHORIZED)
+                .header(WWW_AUTHENTICATE, challenge)
+                .header(CONTENT_TYPE, "text/plain; charset=utf-8");
+            let text = format!("You are not logged in: {}\n", error.text);
+            return answer.body(text.into()).expect("the headers are ASCII");
+        }
         let problem = Problem::refused(error)
             .under(StatusCode::UNAUTHORIZED)
             .with(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));

@@ -32,7 +32,7 @@ use self::connection::{Remote, serve};
 use super::clients::address_of;
 use super::net::places::{Limits, Transport};
 use super::os::open_files;
-use super::telemetry::{chain, count, limited};
+use super::telemetry::{chain, count};
 use super::{Shared, StartError};
 use crate::config::{Config, PlainHttp};
 use crate::shell::net::quic::audit_hello;
@@ -139,8 +139,11 @@ impl Listener {
     /// Lets callers in for as long as the node runs.
     async fn accept(self, shared: Arc<Shared>) {
         loop {
-            if let Err(error) = self.accept_one(&shared).await {
-                limited!(warn, "a connection to the HTTP gateway was not accepted: {error}");
+            let accepted = self.accept_one(&shared).await;
+            shared
+                .attempts
+                .note("accept connections to the HTTP gateway", &accepted);
+            if accepted.is_err() {
                 tokio::time::sleep(REFUSED_PAUSE).await;
             }
         }

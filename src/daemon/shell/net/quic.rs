@@ -99,6 +99,7 @@ pub(in crate::shell) async fn accept(shared: Arc<Shared>, Port { endpoint, door 
             incoming.refuse();
             continue;
         }
+        shared.peers.note_dialled_from(incoming.remote_address());
         let is_proven = incoming.remote_address_validated();
         match door.welcome(is_proven, open > CONNECTIONS_UNPROVEN) {
             Welcome::Handshake => {

@@ -294,7 +294,6 @@ impl Known {
 /// Keeps one peer connected for as long as it is a member and the core wants it.
 async fn dial(shared: Arc<Shared>, node: NodeId) {
     let mut backoff = BACKOFF_MIN;
-    let mut told = String::new();
     let mut is_first = true;
     loop {
         let (address, connected, changed) = {
@@ -322,22 +321,20 @@ async fn dial(shared: Arc<Shared>, node: NodeId) {
                 continue;
             }
         }
-        match connect(&shared, node, &address).await {
+        let connected = connect(&shared, node, &address).await;
+        // Lane 0 reports for both hosts.
+        if shared.node.lane() == 0 && node.lane() == 0 {
+            shared
+                .attempts
+                .note(&isx_protocol::failures::connect_to(node), &connected);
+        }
+        match connected {
             Ok((wire, hello, versions, key)) => {
                 backoff = BACKOFF_MIN;
-                told.clear();
                 converse(&shared, wire, hello, versions, key).await;
             }
             Err(error) => {
-                // Once per reason: a peer may be down for days.
-                let text = error.to_string();
-                // Lane 0 reports for both hosts.
-                if shared.node.lane() > 0 || node.lane() > 0 {
-                    tracing::debug!(%node, %address, "cannot connect to {node}: {text}");
-                } else if told != text {
-                    tracing::warn!(%node, %address, "cannot connect to {node}: {text}");
-                    told = text;
-                }
+                tracing::debug!(%node, %address, "cannot connect to {node}: {error}");
                 let _ = timeout(jittered(backoff), changed.notified()).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             }

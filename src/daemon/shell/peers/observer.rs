@@ -1,4 +1,5 @@
 //! Collects what `isxctl health` needs to name the cause of a silent peer: its last words, probes of its address, and packet loss.
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -22,6 +23,11 @@ const CLOSED_COUNTS_FOR: Duration = Duration::from_secs(10);
 const WINDOW_PACKETS: u64 = 50;
 const LOSSY_WINDOWS: usize = 3;
 const LOSS_PERCENT_MAX: u64 = 5;
+/// The latest silences of a peer are remembered for a while.
+const SILENCES_MAX: usize = 8;
+const SILENCE_COUNTS_FOR: Duration = Duration::from_secs(600);
+/// A peer that runs dials more often than this.
+const DIAL_COUNTS_FOR: Duration = Duration::from_secs(10);
 /// Starts the reason with which a stopping node closes its connections to peers.
 const STOPPING: &str = "stopping: ";
 
@@ -36,6 +42,11 @@ pub(super) struct Observed {
     packets: (u64, u64),
     /// The latest windows, newest first. Unit: percent.
     loss: [u64; LOSSY_WINDOWS],
+    is_silent: bool,
+    /// When each silence ended, newest first.
+    silences: Vec<Instant>,
+    /// When a connection was last begun from its address.
+    dialled: Option<Instant>,
 }
 
 impl Observed {
@@ -47,6 +58,11 @@ impl Observed {
         let Some(link) = link.filter(|_| has_sent) else {
             return false;
         };
+        if std::mem::take(&mut self.is_silent) {
+            self.silences.insert(0, Instant::now());
+            self.silences.truncate(SILENCES_MAX);
+        }
+        self.dialled = None;
         // It still runs, so those were the words of a second process with its files.
         self.last_words.take_if(|(said, _)| said.elapsed() > 2 * LOOK_EVERY);
         self.probe = None;
@@ -78,6 +94,8 @@ impl Observed {
     pub(super) fn connected(&mut self) {
         *self = Self {
             loss: self.loss,
+            is_silent: self.is_silent,
+            silences: std::mem::take(&mut self.silences),
             ..Self::default()
         };
     }
@@ -92,7 +110,18 @@ impl Observed {
         let is_lossy = is_connected && self.probe.is_none() && self.loss.iter().all(|&loss| loss > LOSS_PERCENT_MAX);
         let percent = self.loss.iter().sum::<u64>() / LOSSY_WINDOWS as u64;
         let loss = is_lossy.then_some(Observation::PacketLoss { node, percent });
-        [stopped, probed, loss].into_iter().flatten()
+        let is_dialling = self.probe.is_some() && self.dialled.is_some_and(|at| at.elapsed() < DIAL_COUNTS_FOR);
+        let dials = is_dialling.then_some(Observation::PeerDials { node });
+        let silences = self
+            .silences
+            .iter()
+            .map(Instant::elapsed)
+            .filter(|ago| *ago < SILENCE_COUNTS_FOR);
+        let silences = silences.map(move |ago| Observation::WasSilent {
+            node,
+            ago_ms: ago.as_millis() as u64,
+        });
+        [stopped, probed, loss, dials].into_iter().flatten().chain(silences)
     }
 }
 
@@ -118,6 +147,7 @@ impl Peers {
             let has_sent = peer.observed.look(peer.link.as_deref());
             if self.is_wanted(node) {
                 let are_hosts = node.lane() == 0 && self.me.lane() == 0;
+                peer.observed.is_silent = !has_sent;
                 silent.extend((!has_sent && are_hosts).then(|| (node, peer.address.clone())));
             } else if peer.observed.idle_looks >= IDLE_LOOKS {
                 // Nothing would tell this node that the peer has recovered.
@@ -129,6 +159,16 @@ impl Peers {
             }
         }
         silent
+    }
+
+    /// Somebody begins a connection from this address. Only peers that have been probed are of interest.
+    pub(in crate::shell) fn note_dialled_from(&self, from: SocketAddr) {
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        for peer in self.lock().values_mut() {
+            if peer.observed.probe.is_some() && peer.address.parse() == Ok(from) {
+                peer.observed.dialled = Some(Instant::now());
+            }
+        }
     }
 
     /// Tells the connected peers why this node stops. Clients do not get the reason, because it can name files.

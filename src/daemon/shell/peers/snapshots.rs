@@ -110,10 +110,9 @@ pub(in crate::shell) fn send(shared: &Arc<Shared>, link: Option<Arc<Link>>, what
         let told = format!(
             "{covered_bytes} bytes in {chunks} chunks, of which {kept} were there already; {sent_bytes} bytes sent in {ms} ms"
         );
-        match &result {
-            Ok(()) => tracing::info!(%shard, %to, "snapshot of {shard} to {to} delivered: {told}"),
-            Err(error) => tracing::warn!(%shard, %to, "snapshot of {shard} to {to} failed: {error}; {told}"),
-        }
+        let outcome = if result.is_ok() { "delivered" } else { "failed" };
+        tracing::info!(%shard, %to, "snapshot of {shard} to {to} {outcome}: {told}");
+        shared.attempts.note(&format!("send a snapshot to {to}"), &result);
         if let Err(SnapshotError::Row(StateError::Checksum { key })) = &result {
             let row = key.clone();
             shared.inbox.push(Report::Input(Input::Damaged { shard, row }));
@@ -276,11 +275,15 @@ pub(in crate::shell) async fn accept(shared: Arc<Shared>, link: Arc<Link>) {
         tokio::spawn(async move {
             let _ = send.set_priority(-1);
             let mut wire = Wire::new(link.connection.clone(), send, recv);
-            let answer = match receive(&shared, &link, &mut wire).await {
+            let received = receive(&shared, &link, &mut wire).await;
+            shared
+                .attempts
+                .note(&format!("take a snapshot from {}", link.node), &received);
+            let answer = match received {
                 Ok(()) => SnapshotReply::Whole,
                 Err(error) => {
                     count(&shared.counters.snapshots_failed);
-                    tracing::warn!(from = %link.node, "a snapshot from {} was not taken: {error}", link.node);
+
                     SnapshotReply::Refused(error.to_string())
                 }
             };

@@ -32,7 +32,9 @@ impl Reissue {
             return;
         }
         if is_outdated(shared, &shared.credentials.current()) {
-            match obtain(shared, keeper).await {
+            let obtained = obtain(shared, keeper).await;
+            shared.attempts.note("renew its certificate", &obtained);
+            match obtained {
                 Ok(_) => tracing::info!("the certificate was replaced for a new CA or address"),
                 Err(why) => tracing::info!("the certificate is not yet replaced for a new CA or address: {why}"),
             }
@@ -80,8 +82,7 @@ pub(super) async fn renew(shared: &Arc<Shared>, keeper: &mut Keeper) {
             count(&shared.counters.renewals_failed);
             let chance = fastrand::u64(..);
             let mut renewal = lock(&credentials.renewal);
-            renewal.failed(now_ms(), why.clone(), chance);
-            tracing::warn!("the certificate was not renewed, and will be tried again: {why}");
+            renewal.failed(now_ms(), why, chance);
         }
     }
 }

@@ -1,4 +1,5 @@
 //! Transitions as log lines, and the shell's own counters.
+pub(super) mod failures;
 pub(super) mod health;
 pub(super) mod host;
 pub(super) mod samples;

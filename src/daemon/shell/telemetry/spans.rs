@@ -19,10 +19,14 @@ pub(in crate::shell) struct Spans {
 }
 
 impl Spans {
-    pub(in crate::shell) fn start(config: &Config, counters: &Arc<Counters>) -> Self {
+    pub(in crate::shell) fn start(
+        config: &Config,
+        counters: &Arc<Counters>,
+        attempts: &Arc<super::failures::Attempts>,
+    ) -> Self {
         let collector = config
             .otlp
-            .map(|address| otlp::start(address, config, counters.clone()));
+            .map(|address| otlp::start(address, config, counters.clone(), attempts.clone()));
         // Such a build refuses the setting.
         Self {
             collector,

@@ -150,6 +150,7 @@ impl Directory {
             DirectoryStep::Retire { .. } | DirectoryStep::Reinstate { .. } => {
                 self.require_level_4("retiring a cluster")?
             }
+            DirectoryStep::FollowerFailed { .. } => self.require_level_4("reporting this error")?,
             DirectoryStep::AddErasures(_) => self.require_level_4("restoring a cluster that has erased entities")?,
             DirectoryStep::SetAncestors { .. }
             | DirectoryStep::AddDestination { .. }
@@ -197,6 +198,7 @@ impl Directory {
             DirectoryStep::Recovery(step) => return Ok(self.apply_recovery_step(step, state)),
             DirectoryStep::SetTokens(tokens) => self.restore_http_tokens(tokens, state)?,
             DirectoryStep::Follow(step) => return self.apply_follow_step(step, state),
+            DirectoryStep::FollowerFailed { error } => self.set_follower_error(error.clone(), state),
             DirectoryStep::Record {
                 backup,
                 cut_ms,

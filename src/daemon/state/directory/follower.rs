@@ -39,6 +39,12 @@ impl Directory {
         })
     }
 
+    /// A standby has no collector, so its `standby follow` uses the same field.
+    pub(super) fn set_follower_error(&mut self, error: Option<String>, state: &mut dyn State) {
+        self.follower.error = error;
+        put(state, TABLE, b"", &self.follower);
+    }
+
     pub(super) fn apply_follow_step(
         &mut self,
         step: &FollowStep,

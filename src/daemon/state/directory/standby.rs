@@ -39,7 +39,13 @@ impl Directory {
         let lag_ms = wall_ms.saturating_sub(own.time_ms);
         Some((lag_ms > BEHIND_MS).then(|| {
             let (lag, time) = (span_text(lag_ms - lag_ms % 1_000), instant_text(own.time_ms));
-            format!("STANDBY_BEHIND the standby is {lag} behind: its data is from {time}")
+            let cause = self
+                .follower
+                .error
+                .as_ref()
+                .map(|error| format!("; its last error was: {error}"))
+                .unwrap_or_default();
+            format!("STANDBY_BEHIND the standby is {lag} behind: its data is from {time}{cause}")
         }))
     }
 

@@ -19,9 +19,9 @@ use isx_state::backup::follow::round::{Frontier, Round};
 use isx_state::backup::follow::{ask_directory, at_every_shard};
 
 use super::create;
-use super::report::{one_line, report};
+use super::report::{last_error, report};
 use crate::args::{size_within, within};
-use crate::backup::{Chain, Destination, Link, Repository};
+use crate::backup::{Chain, Destination, FAILURES, Link, Repository};
 use crate::command::standby::patiently;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -129,7 +129,9 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
     };
     let ended = Signals::catch()?.interrupt(following).await;
     let failure = ended.err().filter(|error| args.once || error.exit != exit::INTERRUPTED);
-    *follower.round_error.borrow_mut() = failure.clone();
+    if let Some(error) = &failure {
+        FAILURES.failed("run", &error.message, now_ms());
+    }
     // If this report is lost, the claim expires.
     _ = timeout(Duration::from_secs(2), follower.report(true)).await;
     link.client.close().await;
@@ -187,6 +189,10 @@ impl Follower<'_> {
 
     /// Prints the first of a series of failures, and the end of the series.
     fn note(&self, slot: &RefCell<Option<CtlError>>, what: &str, error: Option<CtlError>) {
+        match &error {
+            Some(error) => FAILURES.failed(what, &error.message, now_ms()),
+            None => FAILURES.succeeded(what),
+        };
         match (slot.replace(error.clone()), error) {
             (None, Some(error)) => self
                 .env
@@ -455,7 +461,7 @@ impl Follower<'_> {
         let step = FollowStep::Report {
             collector: self.name.to_owned(),
             lag_ms: self.restorable_ms().map(|time_ms| now_ms().saturating_sub(time_ms)),
-            error: self.error().map(|error| one_line(&error.message)),
+            error: last_error(),
             is_leaving,
         };
         ask_directory(self.link, step).await.map(drop)

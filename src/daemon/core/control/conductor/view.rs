@@ -33,6 +33,7 @@ impl Conductor {
         let heard = see.heard(node).or(self.since);
         let silent = heard.map_or(Span(0), |heard| see.now().since(heard));
         info.membership == Membership::Gone
+            || info.is_given_up()
             || (node != see.config.node
                 && info.overlay.maintenance_until_ms <= see.clock.wall_ms
                 && silent.as_millis() >= see.directory.ledger.settings.heal_after_ms)
@@ -132,7 +133,12 @@ impl Conductor {
             zone: info.zone.clone(),
             membership: info.membership,
             health,
-            down_ms: silent.as_millis(),
+            // A node that was given up gets no time to return.
+            down_ms: if info.is_given_up() {
+                u64::MAX
+            } else {
+                silent.as_millis()
+            },
             intent: if is_replaced {
                 Intent::DrainAll
             } else {

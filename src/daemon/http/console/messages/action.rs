@@ -13,6 +13,7 @@ use isx_protocol::activity::ActivityAction;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CANCELLED, CallState, InboxResponse, InboxWrite, Selection};
 use isx_protocol::request::{Change, Request, Response, Write};
+use isx_protocol::workflow::{CANCEL, RETRY};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Action {
@@ -36,6 +37,10 @@ pub(super) enum Verb {
     Cancel {
         request: String,
     },
+    /// Cancels a run, which then compensates.
+    Stop {},
+    /// Continues a failed run.
+    Rerun {},
     /// Sends a refused message again. `message` is `SESSION.NUMBER`.
     Resend {
         to: String,
@@ -55,6 +60,12 @@ impl Action {
     pub(super) fn new((service, key): (&str, &str), verb: Verb) -> Self {
         let (service, key) = (service.to_owned(), key.to_owned());
         Self { service, key, verb }
+    }
+
+    pub(super) fn stop_instead_of_skipping(&mut self) {
+        if let Verb::Skip { .. } = self.verb {
+            self.verb = Verb::Stop {};
+        }
     }
 
     /// Whether to offer it to a caller that has read the message. The core checks the request itself.
@@ -82,6 +93,13 @@ impl Action {
                 because: because.to_owned(),
             })
         };
+        let to_run = |action: &str| {
+            InboxWrite::ToRun {
+                action: action.to_owned(),
+                data: "{}".into(),
+            }
+            .into()
+        };
         let change = match &self.verb {
             Verb::Retry { id } => InboxWrite::Retry(selection(id.as_ref())?).into(),
             Verb::Skip { id } => InboxWrite::Skip {
@@ -93,6 +111,8 @@ impl Action {
                 request: request_id(request)?,
             }
             .into(),
+            Verb::Stop {} => to_run(CANCEL),
+            Verb::Rerun {} => to_run(RETRY),
             Verb::Resend { to, message } => {
                 let (session, number) = message_name(message)?;
                 activity(to, ActivityAction::SendAgain { session, number }, "")?
@@ -139,6 +159,9 @@ pub(in crate::http) async fn act(call: &mut Call<'_, impl Node>, target: &Target
     let outcome = match call.ask(Request::write(write, call.span()).with_chosen_id()).await? {
         Response::Written(_) => json!({"outcome": "done"}),
         Response::Inbox(response) => match *response {
+            InboxResponse::Call(CallState::Replied { .. }) if matches!(action.verb, Verb::Stop {} | Verb::Rerun {}) => {
+                json!({"outcome": "done"})
+            }
             InboxResponse::Call(CallState::Refused(reason)) if reason == CANCELLED => json!({"outcome": "done"}),
             InboxResponse::Call(CallState::Refused(reason)) => json!({"outcome": "refused", "reason": reason}),
             InboxResponse::Call(CallState::Replied { .. }) => json!({"outcome": "replied"}),

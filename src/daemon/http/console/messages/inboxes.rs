@@ -6,9 +6,9 @@ use crate::http::call::{Call, name_of};
 use crate::http::entity::Answer;
 use crate::http::problem::Problem;
 use crate::http::target::Target;
-use isx_protocol::ask;
 use isx_protocol::inbox::{InboxMessage, InboxSummary, InboxView, LIST_MAX, Origin};
 use isx_protocol::key::Position;
+use isx_protocol::{ask, workflow};
 
 const PARKED: &str = "parked";
 const FAILING: &str = "failing";
@@ -18,7 +18,7 @@ const WAITING: &str = "waiting";
 pub(in crate::http) async fn inboxes(call: &mut Call<'_, impl Node>, service: &str, target: &Target) -> Answer {
     let [key, state, token] = target.parameters(["key", "state", "continue"])?;
     let (from, _) = start(service, token)?;
-    let (rows, next) = match (key, state) {
+    let (mut rows, next) = match (key, state) {
         (Some(key), None) => (of_entity(call, (service, key)).await?, None),
         (None, Some(state @ (PARKED | FAILING | RUNNING | WAITING))) => of_service(call, service, state, from).await?,
         _ => {
@@ -26,7 +26,19 @@ pub(in crate::http) async fn inboxes(call: &mut Call<'_, impl Node>, service: &s
             return Err(Problem::bad_request(text));
         }
     };
+    // Skipping a run's turn would end the run without its compensations.
+    if rows.iter().any(|row| row.name == workflow::HANDLER) && is_workflow(call, service).await? {
+        rows.iter_mut()
+            .flat_map(|row| &mut row.actions)
+            .for_each(Action::stop_instead_of_skipping);
+    }
     page(call.node(), rows, next.map(|from| (from, None)))
+}
+
+async fn is_workflow(call: &mut Call<'_, impl Node>, service: &str) -> Result<bool, Problem> {
+    let records = call.look(ask::schemas(None)).await?;
+    let mut own = records.iter().filter(|record| record.schema.service == service);
+    Ok(own.any(|record| record.schema.parse().is_ok_and(|schema| schema.workflow().is_some())))
 }
 
 async fn of_service(

@@ -2,10 +2,16 @@
 import { hasToken, messageOf, post, useToken } from "./api.js";
 import { element, note } from "./dom.js";
 
-/** `warning` marks the verbs that discard a message. @type {Record<Verb, {label: string, done: string, warning?: string}>} */
+/** A verb with a `warning` asks first. @type {Record<Verb, Wording>} */
 const VERBS = {
   retry: { label: "Retry", done: "queued for a new attempt" },
   resend: { label: "Retry", done: "sent again; its receiver may refuse it again" },
+  rerun: { label: "Retry run", done: "continues from its failed step" },
+  stop: {
+    label: "Cancel run",
+    done: "asked to stop",
+    warning: "The run's function gets a cancellation, and its compensations run.",
+  },
   resume: { label: "Resume", done: "sending has resumed" },
   cancel: {
     label: "Cancel",
@@ -20,6 +26,14 @@ const VERBS = {
   drop: { label: "Drop", done: "dropped", warning: "The message is deleted, and never reaches its receiver." },
 };
 
+/** @typedef {{label: string, done: string, warning?: string}} Wording */
+
+/** @param {Action} action @returns {Wording} */
+const wording = ({ verb, id }) =>
+  verb === "retry" && !id
+    ? { ...VERBS.retry, label: "Retry all", warning: "Every parked message of this entity gets new attempts." }
+    : VERBS[verb];
+
 /** Why a call was not cancelled. @type {Record<string, string>} */
 const OUTCOMES = {
   replied: "not cancelled, because its handler has already replied",
@@ -33,7 +47,7 @@ const OUTCOMES = {
  * @param {Action} action @param {string} subject @param {string} data
  */
 export function actionButton(action, subject, data) {
-  const { label, warning } = VERBS[action.verb];
+  const { label, warning } = wording(action);
   const button = element(warning ? "button.bad" : "button", label);
   Object.assign(button.dataset, { action: JSON.stringify(action), subject, data });
   return button;
@@ -69,11 +83,12 @@ const field = (label, type) =>
 export async function perform({ dataset: { action: json = "", subject, data } }) {
   /** @type {Action} */
   const action = JSON.parse(json);
-  const { label, done, warning } = VERBS[action.verb];
+  const { label, done, warning } = wording(action);
   if (warning) {
+    const agree = label.includes(" ") ? label : `${label} message`;
     const reason = action.verb === "drop" && field("Reason", "text");
     const content = [data && element("pre", data), note(`${warning} This cannot be undone.`), reason];
-    if (!(await ask(`${label} ${subject}?`, content, element("button.bad", `${label} message`)))) return null;
+    if (!(await ask(`${label} ${subject}?`, content, element("button.bad", agree)))) return null;
     if (reason) action.because = reason.value;
   }
   try {

@@ -34,9 +34,21 @@ export function show(target, ...content) {
   wanted.forEach((child, index) => {
     const old = present[index];
     if (!old) target.appendChild(child);
+    else if (old instanceof HTMLElement && child instanceof HTMLElement && old.dataset.shard && isSame(old, child))
+      update(old, child);
     else if (!old.cloneNode().isEqualNode(child.cloneNode())) old.replaceWith(child);
     else if (!old.isEqualNode(child)) show(old, [...child.childNodes]);
   });
+}
+
+/** @param {HTMLElement} one @param {HTMLElement} other */
+const isSame = (one, other) => one.dataset.shard === other.dataset.shard;
+
+/** A shard's bar changes with each refresh, and must keep the focus. @param {HTMLElement} old @param {HTMLElement} wanted */
+function update(old, wanted) {
+  Object.assign(old, { className: wanted.className, title: wanted.title });
+  old.style.cssText = wanted.style.cssText;
+  show(old, [...wanted.childNodes]);
 }
 
 /** @param {Content[]} content */

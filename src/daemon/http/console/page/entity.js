@@ -4,6 +4,7 @@ import { card, element, link, note, show, table, tiles, warning } from "./dom.js
 import { instant, number } from "./format.js";
 import { formatted, members } from "./json.js";
 import { entityMessages } from "./messages.js";
+import { runCard } from "./runs.js";
 import { timelineLoader, versionCard } from "./timeline.js";
 
 const REFRESH_MS = 1000;
@@ -138,7 +139,10 @@ export function entityView(service, key, parameters, signal) {
   const path = v1(service, key);
   const [state, problem, body] = [element("span#version.dim"), element("div"), element("div#document")];
   const [figures, history, related] = ["computed", "history", "related"].map((id) => element(`div#${id}.stack`));
-  const schema = schemaOf(service).catch(() => null);
+  const [shard, run] = [element("span#holder"), runCard(service, key)];
+  /** @type {Schema} */
+  let schema = null;
+  let hasWorker = true;
   const loadTimeline = timelineLoader(service, key, parameters);
   let shown = "";
   let relatedDue = 0;
@@ -171,8 +175,16 @@ export function entityView(service, key, parameters, signal) {
       show(problem, warning(error));
       if (!(error instanceof NotFound)) return;
     }
-    if (performance.now() < relatedDue) return;
+    const isDue = performance.now() >= relatedDue;
+    if (isDue) schema = await schemaOf(service).catch(() => schema);
+    await run.update(schema?.isWorkflow && shown ? JSON.parse(shown).document : undefined, hasWorker);
+    if (!isDue) return;
     relatedDue = performance.now() + RELATED_REFRESH_MS;
+    const id = await get(`console/shard/${encodeURIComponent(service)}/${encodeURIComponent(key)}`).then(
+      JSON.parse,
+      () => null,
+    );
+    show(shard, id && link("", `Shard ${id}`, { search: id }));
     const timeline = await loadTimeline();
     show(history, timeline ?? [await historyCard(path), historyHint(service)]);
     // The short history leaves space in its column.
@@ -180,7 +192,7 @@ export function entityView(service, key, parameters, signal) {
     if (related.parentNode !== column) column.append(related);
     if (!hasScrolled) history.querySelector(".linked")?.scrollIntoView({ block: "nearest" });
     hasScrolled = true;
-    show(related, await relatedCards(path, await schema));
+    show(related, await relatedCards(path, schema));
   });
 
   const raw = Object.assign(element("a", "Raw"), { href: url(path) });
@@ -191,9 +203,13 @@ export function entityView(service, key, parameters, signal) {
   ];
   return {
     content: [
-      element("div.title", element("h1", link(service), element("span.dim", " / "), key), state),
+      element("div.title", element("h1", link(service), element("span.dim", " / "), key), shard, state),
+      run.content,
       entityMessages(service, key, signal),
       element("div#entity.columns.uneven", columns),
     ],
+    update({ handlers }) {
+      hasWorker = handlers.some((stats) => stats.service === service && stats.hasWorker);
+    },
   };
 }

@@ -19,7 +19,7 @@ export const latency = (us) => (us < 999_500 ? `${rounded(us / 1e3)} ms` : `${ro
 /** @param {number | string} at */
 export const clock = (at) => new Date(at).toLocaleTimeString("en-GB");
 
-/** Local time, in the order of ISO 8601. @param {string} at */
+/** Local time, in the order of ISO 8601. @param {string | number} at */
 export const instant = (at) => new Date(at).toLocaleString("sv");
 
 /** @param {number} at */

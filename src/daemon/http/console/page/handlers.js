@@ -10,11 +10,11 @@ const worker = ({ hasWorker, waiting }) =>
   hasWorker ? element("span.pill.good", "yes") : element(waiting ? "span.pill.bad" : "span.dim.whole", "no worker");
 
 /** @param {HandlerStats} stats */
-const lastError = ({ service, waiting, lastError: error }) =>
+const lastError = ({ service, lastError: error }) =>
   error && [
     link(`${service}/${error.key}`, error.key),
     `, ${age(error.at)} ago`,
-    waiting > 0 && [" · ", listLink(service, "failing", "failing messages")],
+    
     element("span.warn.line", error.text),
   ];
 

@@ -72,6 +72,7 @@ function navigate() {
 
 byId("search").onsubmit = (event) => {
   event.preventDefault();
+  query.value = query.value.trim();
   const isName = overview?.services.includes(query.value.split("/")[0]) ?? query.value.includes("/");
   history.pushState(null, "", isName ? address(query.value) : address("", { search: query.value }));
   navigate();

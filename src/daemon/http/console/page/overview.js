@@ -28,12 +28,18 @@ const gauges = ({ nodes }, gauge) => nodes.flatMap(({ answers, status }) => (ans
 const total = (overview, gauge) => sum(gauges(overview, gauge), Number);
 
 /** @param {Member} node */
-function nodeRow({ name, zone, membership, answers, status }) {
-  const state = element(
-    answers ? "span.pill.good" : "span.pill.bad",
-    answers || membership === "pending" ? membership : "silent",
-  );
-  const head = [element("b", name), state, zone];
+function stateOf({ membership, intent, answers, status }) {
+  if (!answers) return element("span.pill.bad", membership === "pending" ? membership : "silent");
+  if (membership !== "active") return element("span.pill.warn", membership);
+  if (intent === "stay") return element("span.pill.good", membership);
+  const left = intent === "drain-all" ? status?.replicas : status?.leads;
+  return element("span.pill.warn", left ? "draining" : "drained", intent === "drain-leaders" && " (leaders)");
+}
+
+/** @param {Member} node */
+function nodeRow(node) {
+  const { name, zone, answers, status } = node;
+  const head = [element("b", name), stateOf(node), zone];
   if (!status) return [...head, "never"];
   const disk = [size(status.storeBytes), size(status.freeBytes), status.syncUs ? latency(status.syncUs) : "–"];
   const figures = [
@@ -46,19 +52,30 @@ function nodeRow({ name, zone, membership, answers, status }) {
   return [...head, ...figures.map((text) => element(answers ? "span" : "i.dim", text))];
 }
 
+/** @param {Operation} op */
+function operation({ id, goal, state, by, done, total, limitedBy, blocked, endedAt, result }) {
+  const title = element("h3", `${id}: ${goal}`);
+  if (endedAt !== null) {
+    const outcome = element(`span.pill.${state === "done" ? "good" : "warn"}`, state);
+    return [title, note(outcome, ` ${age(endedAt)} ago, started by ${by}`, result && `: ${result}`)];
+  }
+  return [
+    title,
+    Object.assign(element("progress"), { max: total || 1, value: done }),
+    note(
+      `${blocked.length ? "blocked" : state}, ${done} of ${total} done, started by ${by}`,
+      !blocked.length && limitedBy && `, limited by ${limitedBy}`,
+    ),
+    blocked.map(({ why, next }) => element("p.warn", why, " ", element("code", next))),
+  ];
+}
+
 /** @param {Overview} overview */
 function operations({ ops, opsAt, at }) {
-  const rows = ops.map((op) => [
-    element("h3", `${op.id}: ${op.goal}`),
-    Object.assign(element("progress"), { max: op.total || 1, value: op.done }),
-    note(
-      `${op.state}, ${op.done} of ${op.total} done, started by ${op.by}`,
-      op.limitedBy && `, limited by ${op.limitedBy}`,
-    ),
-  ]);
   return [
     opsAt !== at && warning(`The directory does not answer.${opsAt ? ` This is ${age(opsAt)} old.` : ""}`),
-    rows.length ? rows : opsAt !== null && note("None under way."),
+    opsAt !== null && ops.every((op) => op.endedAt !== null) && note("None under way."),
+    ops.map(operation),
   ];
 }
 

@@ -2,7 +2,7 @@
 import { get, v1 } from "./api.js";
 import { card, element, link, note, show, table, warning } from "./dom.js";
 import { listEntities } from "./service.js";
-import { isIndex } from "./shards.js";
+import { description, isIndex } from "./shards.js";
 
 const SERVICES_MAX = 50;
 const MATCHES_SHOWN = 5;
@@ -41,11 +41,14 @@ async function search(services, text) {
 
 /** @param {string} text @returns {View} */
 export function searchView(text) {
-  const results = element("div#results.stack", note("Searching"));
+  const [shard, results] = [element("div#found-shard"), element("div#results.stack", note("Searching"))];
   let hasStarted = false;
   return {
-    content: [element("h1", `Search for “${text}”`), results],
-    async update({ services }) {
+    content: [element("h1", `Search for “${text}”`), shard, results],
+    async update(overview) {
+      const { services, shards } = overview;
+      const found = shards.find(({ id }) => id === text);
+      show(shard, found && card(`Shard ${text}`, element("p", link(found.service), ", ", description(overview, found))));
       if (hasStarted) return;
       hasStarted = true;
       show(

@@ -5,6 +5,7 @@ import { clock, instant } from "./format.js";
 import { handlersCard } from "./handlers.js";
 import { members } from "./json.js";
 import { tabs } from "./messages.js";
+import { stateLinks } from "./runs.js";
 import { shardCard, totals } from "./shards.js";
 
 const REFRESH_MS = 3000;
@@ -155,14 +156,20 @@ function schemaText(schema) {
 /** @param {string} service @param {Record<string, string>} parameters @param {AbortSignal} signal @returns {View} */
 export function serviceView(service, parameters, signal) {
   const [figures, schema, shards] = [element("div.tiles"), element("div#schema"), shardCard(service)];
-  const handlers = element("div#handlers");
-  repeat(5 * REFRESH_MS, signal, async () => show(schema, await schemaOf(service).then(schemaText, warning)));
+  const [handlers, states] = [element("div#handlers"), element("div")];
+  /** @param {Schema} found */
+  function draw(found) {
+    show(states, found?.isWorkflow && stateLinks(service, parameters.where));
+    return schemaText(found);
+  }
+  repeat(5 * REFRESH_MS, signal, async () => show(schema, await schemaOf(service).then(draw, warning)));
   return {
     content: [
       element("h1", service),
       tabs(service),
       figures,
       handlers,
+      states,
       entitiesCard(service, parameters, signal),
       element("div.columns.uneven", card("Schema", schema), changesCard(service, parameters.prefix ?? "", signal)),
       shards.content,

@@ -37,16 +37,29 @@ export function totals(overview, service) {
   };
 }
 
+/** @param {Overview} overview @param {Shard} shard */
+export const description = (overview, shard) =>
+  [
+    `from ${shard.from ? JSON.stringify(shard.from) : "the start"}`,
+    `on ${names(overview, shard.voters)}`,
+    shard.leader !== null && `led by ${names(overview, [shard.leader])}`,
+    troubleOf(overview, shard)?.what,
+  ]
+    .filter(Boolean)
+    .join(", ");
+
 /** @param {Overview} overview @param {Shard} shard @param {number} width @param {number} heat From 0 to 1. */
 function bar(overview, shard, width, heat) {
   const trouble = troubleOf(overview, shard);
   const bytes = shard.reported ? (shard.estimated ? "~" : "") + size(shard.bytes) : "size unknown";
   const label = `${shard.id} · ${bytes} · ${shard.leader === null ? "?" : number(shard.rate)}/s`;
-  const state = trouble?.what ?? `led by ${names(overview, [Number(shard.leader)])}`;
+  
   const made = element(trouble ? `div.${trouble.level}` : "div", element("span", label));
-  made.title = `${label}, from ${shard.from ? JSON.stringify(shard.from) : "the start"}, on ${names(overview, shard.voters)}, ${state}`;
+  made.title = `${label}, ${description(overview, shard)}`;
+  Object.assign(made, { tabIndex: 0, role: "button" });
   made.dataset.shard = shard.id;
   made.style.flexGrow = String(100 * width);
+  made.style.minWidth = `${shard.id.length + 2}ch`;
   made.style.setProperty("--heat", `${100 * heat}%`);
   return made;
 }
@@ -78,10 +91,10 @@ export function shardCard(service) {
     show(caption, title ?? "Wider is larger, orange is busier, an outline is a finding. Select a shard for details.");
   }
 
-  content.onclick = ({ target }) => {
+  content.addEventListener("focusin", ({ target }) => {
     if (target instanceof HTMLElement) selected = target.dataset.shard ?? selected;
     describe();
-  };
+  });
   return {
     content,
     /** @param {Overview} overview */

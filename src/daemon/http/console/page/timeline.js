@@ -7,17 +7,23 @@ import { formatted, members } from "./json.js";
 const PAGE_SIZE = 25;
 // The most requests for one view. Pages can be empty, and a linked message can be far back.
 const PAGES_MAX = 20;
-const VALUE_CHARACTERS = 300;
-const CHANGES_SHOWN = 30;
+// Of a long text that has changed, this much is shown before and after the part that differs.
+const CONTEXT_CHARACTERS = 60;
 const NO_HISTORY = "ISX-1210";
 /** @type {Record<string, string>} */
 const STYLES = { applied: "good", refused: "warn", failed: "warn", parked: "bad" };
 
 /** An entry, and the text of its members, in which numbers keep their spelling. @typedef {{entry: Entry, raw: Map<string, string>}} Item */
 
-/** @param {string} selector @param {string} text */
-const value = (selector, text) =>
-  element(selector, text.length > VALUE_CHARACTERS ? `${text.slice(0, VALUE_CHARACTERS)}…` : text);
+/** Cuts the start and the end that two texts share. @param {string} old @param {string} now */
+function differences(old, now) {
+  const shortest = Math.min(old.length, now.length);
+  let [start, end] = [0, 0];
+  while (start < shortest && old[start] === now[start]) start++;
+  while (start + end < shortest && old.at(-end - 1) === now.at(-end - 1)) end++;
+  [start, end] = [start, end].map((shared) => Math.max(0, shared - CONTEXT_CHARACTERS));
+  return [old, now].map((text) => `${start ? "…" : ""}${text.slice(start, text.length - end)}${end ? "…" : ""}`);
+}
 
 /** The data or reply of an event or a message, which may have been cut. @param {Map<string, string>} raw @param {string} name */
 function payload(raw, name) {
@@ -32,9 +38,9 @@ const items = (json) => [...members(json).values()].filter(Boolean).map((item) =
 
 /** @param {Map<string, string>} change */
 function changeLine(change) {
-  const [old, now] = [change.get("old"), change.get("new")];
+  const [old, now] = differences(change.get("old") ?? "", change.get("new") ?? "");
   const path = element("code", JSON.parse(change.get("path") ?? '""'));
-  return element("div", path, " ", old && value("del", old), old && now && " → ", now && value("ins", now));
+  return element("div", path, " ", old && element("del", old), old && now && " → ", now && element("ins", now));
 }
 
 /** @param {string} self @param {Entry["sent"][number]} sent @param {Map<string, string>} raw */
@@ -73,10 +79,7 @@ function event(self, { entry, raw }, parameters) {
       lastError !== null &&
       lastError !== error && [`${plural(failures, "failed attempt")}: `, element("span.warn.lines", lastError)],
     Data: payload(raw, "data"),
-    Changes: changes.length > 0 && [
-      changes.slice(0, CHANGES_SHOWN).map(changeLine),
-      more(changes.length - CHANGES_SHOWN),
-    ],
+    Changes: changes.length > 0 && element("div.changes", changes.map(changeLine)),
     Sent: sentTotal > 0 && [entry.sent.map((one, at) => sentLine(self, one, sent[at])), more(sentTotal - sent.length)],
     Timers:
       entry.timers.length > 0 &&

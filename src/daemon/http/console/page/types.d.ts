@@ -57,6 +57,7 @@ interface Member {
   name: string;
   zone: string;
   membership: string;
+  intent: "stay" | "drain-leaders" | "drain-all";
   answers: boolean;
   status: ({ at: number; version: string; findings: string[] } & Record<Gauge, number>) | null;
 }
@@ -83,18 +84,30 @@ interface Operation {
   done: number;
   total: number;
   limitedBy: string;
+  endedAt: number | null;
+  result: string;
   blocked: { why: string; next: string }[];
 }
 
 type Figure = "reads" | "writes" | "errors" | "readP50" | "readP99" | "writeP50" | "writeP99";
 type Point = { at: number } & Record<Figure, number | null>;
-type Schema = { version: number; by: string; text: string; relations: string[] } | null;
+type Schema = { version: number; by: string; text: string; relations: string[]; isWorkflow: boolean } | null;
 
-type Verb = "retry" | "skip" | "cancel" | "resend" | "drop" | "resume";
+type Verb = "retry" | "skip" | "cancel" | "resend" | "drop" | "resume" | "stop" | "rerun";
+
+/** A run's document. */
+interface Run {
+  state: string;
+  entries: number;
+  waiting?: string;
+  error?: string;
+  cancelling?: boolean;
+}
 
 /** The page posts it back unchanged, except for the reason. */
 interface Action {
   verb: Verb;
+  id?: string | null;
   because?: string;
 }
 

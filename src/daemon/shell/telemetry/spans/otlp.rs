@@ -15,7 +15,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::config::Config;
-use crate::shell::telemetry::{Counters, limited};
+use crate::shell::telemetry::failures::Attempts;
+use crate::shell::telemetry::{Counters};
 use isx_protocol::trace::TraceSpan;
 
 /// Spans that wait, each under 2 KiB. More are dropped. Unit: spans.
@@ -29,7 +30,12 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const ERROR: u8 = 2;
 
 /// Exports spans, each with its end in ms since 1970, for as long as the result lives.
-pub(super) fn start(address: SocketAddr, config: &Config, counters: Arc<Counters>) -> Sender<(TraceSpan, u64)> {
+pub(super) fn start(
+    address: SocketAddr,
+    config: &Config,
+    counters: Arc<Counters>,
+    attempts: Arc<Attempts>,
+) -> Sender<(TraceSpan, u64)> {
     let (sender, mut spans) = channel(QUEUE_MAX);
     let resource = attributes(&[
         ("service.name", "isx".to_owned()),
@@ -44,9 +50,10 @@ pub(super) fn start(address: SocketAddr, config: &Config, counters: Arc<Counters
                 export(address, resource.clone(), std::mem::take(&mut batch)),
             )
             .await;
-            if let Err(error) = sent.unwrap_or_else(|late| Err(late.into())) {
+            let sent = sent.unwrap_or_else(|late| Err(late.into()));
+            attempts.note(&format!("send spans to the collector at {address}"), &sent);
+            if sent.is_err() {
                 counters.spans_dropped.fetch_add(count as u64, Ordering::Relaxed);
-                limited!(warn, "{count} spans did not reach the collector at {address}: {error}");
             }
             sleep(PAUSE).await;
         }

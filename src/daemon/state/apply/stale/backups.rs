@@ -26,6 +26,11 @@ pub(super) fn records() -> Vec<Case> {
             error,
         })
     };
+    let follower_failed = |error: Option<&str>| {
+        step(DirectoryStep::FollowerFailed {
+            error: error.map(Into::into),
+        })
+    };
     let max_age = |max_age_ms| step(DirectoryStep::SetMaxAge { max_age_ms });
     let accept = step(DirectoryStep::AddDestination {
         destination: 1,
@@ -36,6 +41,11 @@ pub(super) fn records() -> Vec<Case> {
     vec![
         case("read the catalog", &start, step(DirectoryStep::Catalog)).inert("it only reads"),
         case("record a backup", &start, record(2)).superseded_by("a newer backup", |r| r.run(record(3))),
+        case("report a follower's error", &start, follower_failed(Some("no"))).last_wins(
+            "the next report corrects it",
+            |r| r.run(follower_failed(None)),
+            |r| r.directory().answer_follower(),
+        ),
         case("report a failure", &start, report(BackupCommand::Verify, 1, Some("no")))
             .repeats("each copy renews the failure's time", |first, second| {
                 failures(first) == failures(second)

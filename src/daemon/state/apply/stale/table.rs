@@ -143,7 +143,7 @@ table! {
     QuotaChange { Bytes | Rate | History => orders::settings, } | _,
     AccessChange { CreateUser | SetScope | Revoke => orders::users, } | _,
     DirectoryStep {
-        Catalog | Record | Report | SetMaxAge => backups::records,
+        Catalog | Record | Report | FollowerFailed | SetMaxAge => backups::records,
         Follow => backups::collector,
         Standby => backups::standby,
         Begin | AddService | SetSchemas | SetTokens | Advance => restores::directory,

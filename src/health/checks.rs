@@ -1,10 +1,6 @@
-//! The checks of one node.
-use std::collections::BTreeMap;
-
-use crate::command::node::view::disk_used;
-use crate::link::Cluster;
-use crate::render::shell::command;
-use crate::render::text::{millis, size, span, timestamp};
+//! The checks of a node's machine. `isxctl doctor` lists them all, and those that fail are findings.
+use crate::text::{millis, span};
+use crate::{Survey, command};
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::DATA_DELETED;
 use isx_protocol::inspection::{Host, Path};
@@ -29,28 +25,30 @@ const LOSS_PERCENT: f64 = 2.0;
 const LOSS_FROM_PACKETS: u64 = 500;
 
 /// A node's machine, and its clock against this one's.
-pub(super) struct Examined {
-    pub(super) host: Host,
-    pub(super) has_gateway: bool,
+pub struct Examined {
+    pub host: Host,
+    pub has_gateway: bool,
     /// The address of its gateway, if this machine cannot connect to it.
-    pub(super) blocked_gateway: Option<String>,
-    pub(super) file_system: Option<String>,
+    pub blocked_gateway: Option<String>,
+    pub file_system: Option<String>,
     /// Unit: ms.
-    pub(super) ahead_ms: i64,
+    pub ahead_ms: i64,
     /// How wrong that may be: half the round trip. Unit: ms.
-    pub(super) error_ms: u64,
+    pub error_ms: u64,
 }
 
-pub(super) struct Check {
-    pub(super) name: &'static str,
-    pub(super) node: String,
-    pub(super) detail: String,
-    pub(super) fix: Option<String>,
+pub struct Check {
+    pub name: &'static str,
+    pub node: String,
+    pub detail: String,
+    pub fix: Option<String>,
     is_known: bool,
+    /// The node is about to fail for it. Other failed checks are advice.
+    pub is_urgent: bool,
 }
 
 impl Check {
-    pub(super) fn result(&self) -> &'static str {
+    pub fn result(&self) -> &'static str {
         match (&self.fix, self.is_known) {
             (Some(_), _) => "FIX",
             (None, true) => "OK",
@@ -66,7 +64,8 @@ fn found(detail: String, is_ill: bool, fix: impl Into<String>) -> Found {
     Some((detail, is_ill.then(|| fix.into())))
 }
 
-pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, nodes: &[NodeId]) -> Vec<Check> {
+pub fn all(cluster: &Survey, nodes: &[NodeId]) -> Vec<Check> {
+    let examined = &cluster.hosts;
     let mut offsets: Vec<(i64, u64)> = examined.values().map(|node| (node.ahead_ms, node.error_ms)).collect();
     offsets.sort_unstable();
     let median = offsets.get(offsets.len() / 2).copied().unwrap_or_default();
@@ -77,13 +76,13 @@ pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, node
             (Some(status), Some(own)) => vec![
                 ("clock", clock(own, median)),
                 ("network", network(cluster, id, &own.host)),
-                ("udp-buffers", udp_buffers(&own.host)),
+                ("udp-buffers", udp_buffers(cluster, &own.host)),
                 ("open-files", open_files(own)),
-                ("memory", memory(&own.host, status)),
+                ("memory", memory(cluster, &own.host, status)),
                 ("disk-sync", disk_sync(&own.host, status)),
                 ("file-system", own.file_system.as_deref().and_then(file_system)),
-                ("disk-space", disk_space(status)),
-                ("certificate", certificate(status)),
+                ("disk-space", disk_space(cluster, status)),
+                ("certificate", certificate(cluster, status)),
                 ("version", version(cluster, status)),
                 ("key-files", key_files(&own.host)),
             ],
@@ -115,6 +114,7 @@ pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, node
                 detail,
                 fix,
                 is_known,
+                is_urgent: name == "open-files" && examined.get(&id).is_some_and(|own| lacks_files(&own.host)),
             }
         }));
     }
@@ -137,7 +137,7 @@ fn clock(own: &Examined, (median_ms, its_error_ms): (i64, u64)) -> Found {
 }
 
 /// Whether one node has a connection to another, and hears from it.
-pub(super) fn hears(cluster: &Cluster, node: NodeId, other: NodeId) -> bool {
+pub fn hears(cluster: &Survey, node: NodeId, other: NodeId) -> bool {
     cluster.answered.get(&node).is_some_and(|status| {
         let is_silent = status
             .waits
@@ -148,16 +148,16 @@ pub(super) fn hears(cluster: &Cluster, node: NodeId, other: NodeId) -> bool {
 }
 
 /// False if the node has no use for a connection to the other, which happens only in a large cluster.
-pub(super) fn needs(cluster: &Cluster, node: NodeId, other: NodeId) -> bool {
+pub fn needs(cluster: &Survey, node: NodeId, other: NodeId) -> bool {
     let lists = |status: &NodeStatus| status.peers.iter().any(|peer| peer.node == other);
     cluster.members() <= isx_state::limits::MESH_NODES_MAX || cluster.answered.get(&node).is_none_or(lists)
 }
 
-pub(super) fn loss_percent(path: &Path) -> f64 {
+pub fn loss_percent(path: &Path) -> f64 {
     100.0 * path.lost as f64 / path.sent.max(1) as f64
 }
 
-fn network(cluster: &Cluster, id: NodeId, host: &Host) -> Found {
+fn network(cluster: &Survey, id: NodeId, host: &Host) -> Found {
     // One that is down has a check of its own.
     let others = || cluster.answered.keys().copied().filter(|other| *other != id);
     if others().next().is_none() && cluster.members() > 1 {
@@ -199,14 +199,22 @@ fn network(cluster: &Cluster, id: NodeId, host: &Host) -> Found {
     Some((detail, None))
 }
 
-fn udp_buffers(host: &Host) -> Found {
+fn udp_buffers(cluster: &Survey, host: &Host) -> Found {
     let (receive, send) = host.udp_buffers?;
     let fix = format!("sysctl -w net.core.rmem_max={UDP_BUFFER} net.core.wmem_max={UDP_BUFFER}");
     found(
-        format!("{} to receive, {} to send", size(receive), size(send)),
+        format!(
+            "{} to receive, {} to send",
+            (cluster.size)(receive),
+            (cluster.size)(send)
+        ),
         receive.min(send) < UDP_BUFFER,
         fix,
     )
+}
+
+fn lacks_files(host: &Host) -> bool {
+    host.files.is_some_and(|(open, limit)| open > limit / 10 * 8)
 }
 
 fn open_files(own: &Examined) -> Found {
@@ -218,18 +226,18 @@ fn open_files(own: &Examined) -> Found {
     }
     found(
         detail,
-        limits_gateway || limit < FILES_LEAST || open > limit / 10 * 8,
+        limits_gateway || limit < FILES_LEAST || lacks_files(&own.host),
         "set LimitNOFILE=65536 in the unit of isxd, or start it after `ulimit -n 65536`",
     )
 }
 
-fn memory(host: &Host, status: &NodeStatus) -> Found {
+fn memory(cluster: &Survey, host: &Host, status: &NodeStatus) -> Found {
     let (used, limit) = (status.load.memory_bytes, host.memory_limit?);
     let detail = format!(
         "{} used, {} configured, {} limit",
-        size(used),
-        size(host.memory_setting),
-        size(limit)
+        (cluster.size)(used),
+        (cluster.size)(host.memory_setting),
+        (cluster.size)(limit)
     );
     found(
         detail,
@@ -269,7 +277,14 @@ fn file_system(kind: &str) -> Found {
     )
 }
 
-fn disk_space(status: &NodeStatus) -> Found {
+/// Unit: percent, rounded up.
+pub fn disk_used(status: &NodeStatus) -> Option<u64> {
+    let total = u128::from(status.disk_total_bytes);
+    let used = status.disk_total_bytes.saturating_sub(status.disk_free_bytes);
+    (total > 0).then(|| (u128::from(used) * 100).div_ceil(total) as u64)
+}
+
+fn disk_space(cluster: &Survey, status: &NodeStatus) -> Found {
     if status.findings.iter().any(|text| text.starts_with(DATA_DELETED)) {
         return found(
             "the data files were deleted or moved".to_owned(),
@@ -283,21 +298,25 @@ fn disk_space(status: &NodeStatus) -> Found {
         .iter()
         .any(|wait| matches!(wait.code, WaitCode::DiskShort | WaitCode::DiskFull));
     found(
-        format!("{} free, {used} % used", size(status.disk_free_bytes)),
+        format!("{} free, {used} % used", (cluster.size)(status.disk_free_bytes)),
         is_short || used > DISK_FULL_PERCENT,
         "free some space, or add a node: isxctl node add",
     )
 }
 
-fn certificate(status: &NodeStatus) -> Found {
+fn certificate(cluster: &Survey, status: &NodeStatus) -> Found {
     match status.findings.iter().find(|text| text.starts_with("CERTIFICATE_")) {
         Some(finding) => found(finding.clone(), true, "isxctl cert status"),
-        None => (status.certificate_ends_ms > 0)
-            .then(|| (format!("good until {}", timestamp(status.certificate_ends_ms)), None)),
+        None => (status.certificate_ends_ms > 0).then(|| {
+            (
+                format!("good until {}", (cluster.timestamp)(status.certificate_ends_ms)),
+                None,
+            )
+        }),
     }
 }
 
-fn version(cluster: &Cluster, status: &NodeStatus) -> Found {
+fn version(cluster: &Survey, status: &NodeStatus) -> Found {
     let same = cluster
         .answered
         .values()
