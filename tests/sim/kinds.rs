@@ -70,6 +70,8 @@ kinds! {
     LossAndRot: 12, 20;
     /// Leaders of the directory are left behind while operators order and ask, and requests are forged.
     Laggards: 6, 20;
+    /// One link is broken for good, and a heal, a move or a drain must finish.
+    BrokenLink: 12, 8;
     /// The conductor dies behind a seal.
     Forsaken: 20, 40;
     /// Rows of one disk go bad all the time.
@@ -288,6 +290,15 @@ impl Kind {
                     ..run
                 }
             }
+            Kind::BrokenLink => Options {
+                nodes: 4 + (seed / 3 % 2) as usize,
+                plan: Some(Plan {
+                    breaks_link: true,
+                    conducts: true,
+                    ..Plan::none()
+                }),
+                ..usual
+            },
             Kind::FilledLanes => filled(Kind::Lanes.run(usual)),
             Kind::Pairs => crate::pairs::run(usual),
             Kind::Reclaiming => reclaiming(usual),

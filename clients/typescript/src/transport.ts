@@ -109,7 +109,9 @@ export class Transport {
         if (best.status === 401 || (best instanceof CertificateError && !hasConnected)) throw best;
         const delay =
           Math.max(...round.map((attempt) => attempt.retryAfterMs ?? 0)) + (pause * (1 + Math.random())) / 2;
-        await sleep(Math.min(left, delay), undefined, { ref: !request.isBackground });
+        // A busy leader would answer a late attempt after the deadline, and leave its outcome unknown.
+        const isLate = best.status === 429 && left - delay < Math.min(2000, this.settings.timeoutMs / 4);
+        await sleep(isLate ? left : Math.min(left, delay), undefined, { ref: !request.isBackground });
         [round, patience, pause] = [[], Math.min(2 * patience, 60_000), Math.min(2 * pause, 1000)];
         continue;
       }

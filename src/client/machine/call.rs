@@ -17,6 +17,9 @@ const UNDER_WAY_MAX: usize = 4;
 /// Times in a row that a request follows a correction without a pause.
 const REDIRECTS_MAX: u32 = 4;
 
+/// A write that was refused as busy is not sent again in the last quarter of its time, or in its last so many seconds.
+const BUSY_MARGIN_MAX: Duration = Duration::from_secs(2);
+
 /// One request with all its attempts. The driver keeps the request itself, so that it is never copied.
 #[derive(Debug)]
 pub struct Call {
@@ -233,6 +236,11 @@ impl Call {
         self.redirects = 0;
         let pause = self.backoff.max(retry_after).mul_f64(0.75 + 0.5 * self.rng.f64());
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        // A busy leader would answer a late attempt after the deadline, which would turn a refusal into an unknown outcome.
+        let margin = (self.deadline.saturating_sub(self.began.monotonic) / 4).min(BUSY_MARGIN_MAX);
+        if self.may_change && self.code == Some(Code::Busy) && now.monotonic + pause + margin > self.deadline {
+            return self.pause(now, pause + margin);
+        }
         self.pause(now, pause)
     }
 

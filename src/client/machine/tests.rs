@@ -230,6 +230,15 @@ fn a_retry_that_meets_the_deadline_keeps_the_earlier_reason() {
 }
 
 #[test]
+fn a_busy_leader_gets_no_write_that_it_could_not_answer_in_time() {
+    let mut rig = Rig::started();
+    rig.step(error(0, Code::Busy));
+    rig.wake_at(DEADLINE - Duration::from_millis(900));
+    assert_eq!(rig.step(error(1, Code::Busy)), Effect::Wait { until: DEADLINE });
+    assert!(matches!(rig.wake_at(DEADLINE), Effect::Done(Outcome::TimedOut { .. })));
+}
+
+#[test]
 fn a_reason_whose_text_changes_is_reported_once() {
     let (mut rig, later) = (Rig::started(), WireError::new(Code::Busy, "for 1 s more"));
     rig.step(error(0, Code::Busy));

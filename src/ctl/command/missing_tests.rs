@@ -422,8 +422,15 @@ fn broken_links_are_blamed_on_the_isolated_node() {
     for (isolated, [one, other]) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
         let cluster = sample::cluster().cut(isolated, one, 8_000).cut(isolated, other, 9_000);
         let found = findings(&Typed::default(), &cluster, Some(&[]));
-        let found = found.iter().find(|finding| finding.what.contains("to isxctl")).unwrap();
-        assert!(found.what.starts_with(&format!("n{isolated} responds")), "{found:?}");
+        let [found] = Vec::from_iter(found.iter().filter(|finding| finding.code == "LINK_DOWN"))[..] else {
+            panic!("{found:?}");
+        };
+        assert!(
+            found
+                .what
+                .starts_with(&format!("n{isolated} has no connection to n{one}")),
+            "{found:?}"
+        );
         assert!(found.next.contains(&format!("between n{isolated} and")), "{found:?}");
     }
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-
 use super::{Cluster, NODE_LIMIT, unexpected, why};
 use crate::environment::Environment;
 use crate::error::CtlError;

@@ -174,7 +174,7 @@ pub struct Plan {
     pub requests_max: usize,
     /// Processes die in these, in turn, whenever they come there.
     pub windows: Vec<Window>,
-    /// Entries that a node applies in one turn: with few, a start takes many turns. Unit: bytes.
+    /// The work of one turn. With little, a start takes many turns.
     pub turn_work: u64,
     /// How often a node makes a checkpoint: often makes many runs and merges, seldom makes long logs.
     pub checkpoint_every: Span,
@@ -188,6 +188,8 @@ pub struct Plan {
     pub quiet_spells: u32,
     /// Before all nodes are healed, a bare majority of them must serve.
     pub ends_with_quorum: bool,
+    /// One link stays broken while a heal, a move or a drain must finish.
+    pub breaks_link: bool,
     /// Clients reshape shards at random. Without them, every shard must end with all its voters.
     pub has_operators: bool,
     /// In the end one more machine is lost, whatever majorities that costs.
@@ -228,6 +230,7 @@ impl Plan {
             cold_keys: 0,
             quiet_spells: 0,
             ends_with_quorum: false,
+            breaks_link: false,
             has_operators: true,
             ends_with_second_loss: false,
             scatters: false,

@@ -522,7 +522,7 @@ impl Settings {
     /// Names and values, as operators read and type them.
     pub fn rows(&self) -> [(&'static str, String); 8] {
         let protect_p99 = match self.protect_p99_us {
-            0 => "auto".to_owned(),
+            0 => "off".to_owned(),
             us => format!("{} ms", us.div_ceil(1_000)),
         };
         [

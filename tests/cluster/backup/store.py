@@ -1,6 +1,7 @@
 """A small S3 server without conditional writes. It prints its port, and logs each request to standard error.
 
-While the file `slow` exists, all transfers share a link of 5 Mbit/s.
+While the file `slow` exists, all transfers share a link of 5 Mbit/s, and while `congested` exists, each piece takes
+a further eight seconds. While `revoked` exists, every request gets 403.
 """
 
 import os
@@ -23,7 +24,9 @@ def pieces(size: int) -> Iterator[tuple[int, int]]:
         if os.path.exists("slow"):
             with link:
                 time.sleep(length / BYTES_PER_SECOND)
-        yield start, length
+                if os.path.exists("congested"):
+            time.sleep(8)
+yield start, length
 
 
 def listing(prefix: str, is_shallow: bool) -> bytes:
@@ -49,7 +52,9 @@ class Handler(BaseHTTPRequestHandler):
         return unquote(urlsplit(self.path).path)[1:].partition("/")[2]
 
     def answer(self, status: int, body: bytes = b"") -> None:
-        self.send_response(status)
+                if os.path.exists("revoked"):
+            status, body = 403, b"<Error><Code>InvalidAccessKeyId</Code></Error>"
+self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("ETag", f'"{hash(body)}"')
         self.send_header("Last-Modified", self.date_time_string())

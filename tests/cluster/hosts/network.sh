@@ -37,7 +37,9 @@ diagnosed() {
     advice=${found##*$'\t'}
     fails 1 '' grep -E "${DESTRUCTIVE:-isxctl recover|--replaces|node forget}" why.txt
 }
-resolved() { await '[ -z "$(isxctl health -o name 2>&1 | grep -E "^[A-Z_]+$" | grep -Ev "${IGNORED:-^$}")" ]'; healthy; }
+# These notes depend on the machine, or outlast their cause.
+LASTING='CHECK_FAILED|LINK_FLAPS|NODE_STALLED'
+resolved() { await '[ -z "$(isxctl health -o name 2>&1 | grep -E "^[A-Z_]+$" | grep -Ev "${IGNORED:-^$}|$LASTING")" ]'; healthy; }
 
 operator_cut_off() {
     drop 1 'ip saddr 10.0.0.100'; drop 2 'ip saddr 10.0.0.100'
@@ -198,6 +200,7 @@ settings_beside_an_isolated_node() {
 broken_link() {
     drop 2 'ip saddr 10.0.0.1 meta l4proto udp'
     diagnosed LINK_DOWN 'n[12] has no connection to n[12]' 'allow UDP between'
+    [ "$(isxctl health -o name | grep -c LINK_DOWN)" = 1 ]
     says 'no further node may be lost' isxctl status
     stop 3
     diagnosed SHARD_NO_QUORUM . .
@@ -213,6 +216,7 @@ unmounted_volume() {
 
 blocked_gateway() {
     drop 2 'tcp dport 8401'
+    diagnosed CHECK_FAILED 'gateway on n2' 'allow TCP from HTTP clients'
     isxctl doctor > why.txt 2>&1 || true
     grep 'allow TCP from HTTP clients to 10.0.0.2:8401' why.txt
     heal 2
@@ -231,4 +235,69 @@ too_many_connections() {
     done) &
     diagnosed CALLER_THROTTLED 'n2.*connections.*limit on open files' 'isxctl doctor --node n2'
     kill $!; restart 2; resolved
+}
+
+flapping_link() {
+    (while :; do ip link set h2 down; sleep 4; ip link set h2 up; sleep 4; done) &
+    diagnosed LINK_FLAPS 'n2 lost contact with n1.*n3 at least 3 times' 'repair the network of n2'
+    kill $!; ip link set h2 up; resolved
+}
+
+starved_node() {
+    (while :; do kill -STOP "${pid[3]}"; sleep 0.18; kill -CONT "${pid[3]}"; sleep 0.02; done) &
+    diagnosed NODE_STALLED 'n3 got no CPU' 'check the CPU quota'
+    kill $!; kill -CONT "${pid[3]}"; resolved
+}
+
+broken_configuration() {
+    echo 'half an edit' >> lab/n2/isxd.toml
+    diagnosed TASK_FAILING 'n2 cannot load its configuration.*isxd.toml' 'correct'
+    fails 5 'n2 .* would not start again' isxctl node ok-to-stop n2
+    on 1 curl -fs --cacert lab/ca.pem --cert lab/admin.pem --key lab/admin.key https://h1.test:8401/metrics > metrics.txt
+    grep -F 'isx_health_findings{node="n1",code="TASK_FAILING",severity="WARN"} 1' metrics.txt
+    sed -i '$d' lab/n2/isxd.toml; resolved
+}
+
+stolen_address() {
+    local n thief
+    thief=$(on 4 ip -brief link show eth0 | awk '{ print $3 }')
+    on 4 ip address add 10.0.0.2/24 dev eth0
+    ip neighbour replace 10.0.0.2 lladdr "$thief" dev switch
+    for n in 1 3; do on $n ip neighbour replace 10.0.0.2 lladdr "$thief" dev eth0; done
+    diagnosed NODE_DOWN 'n2 .*another host probably has its IP address' 'arping'
+    on 4 ip address delete 10.0.0.2/24 dev eth0
+    ip neighbour delete 10.0.0.2 dev switch
+    for n in 1 3; do on $n ip neighbour delete 10.0.0.2 dev eth0; done
+    resolved
+}
+
+no_file_descriptors() {
+    prlimit --pid "${pid[2]}" --nofile="$(($(ls "/proc/${pid[2]}/fd" | wc -l) + 3))"
+    diagnosed CHECK_FAILED 'open-files on n2' 'LimitNOFILE'
+    restart 2; resolved
+}
+
+# The finding appears when the collector or the standby is a minute behind.
+failing_followers() {
+    python3 "$REPO/tests/cluster/backup/store.py" > store.port 2> store.log &
+    await '[ -s store.port ]'
+    export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_ENDPOINT_URL=http://127.0.0.1:$(cat store.port)
+    isxctl backup follow --to s3://b --once
+    ISX_CONFIG=standby.toml isxctl cluster init --name standby --nodes n1=10.0.0.4:7401 --out standby
+    start 4 standby/n1
+    ISX_CONFIG=standby.toml await serving
+    ISX_CONFIG=standby.toml isxctl standby follow --from s3://b --once --yes
+
+    touch revoked
+    isxctl backup follow --to s3://b && exit 1
+    ISX_CONFIG=standby.toml isxctl standby follow --from s3://b && exit 1
+    diagnosed BACKUP_BEHIND 'last error.*(403|InvalidAccessKeyId)' 'correct that error'
+    ISX_CONFIG=standby.toml diagnosed STANDBY_BEHIND 'last error.*(403|InvalidAccessKeyId)' 'correct that error'
+
+    mv revoked congested
+    isxctl backup follow --to s3://b &
+    diagnosed BACKUP_BEHIND 'last error.*is slow' 'correct that error'
+    rm congested
+    await '! finding BACKUP_BEHIND'
+    kill $!
 }

@@ -122,7 +122,10 @@ class Transport:
                 if best.status == 401 or (isinstance(best, CertificateError) and not has_connected):
                     break
                 retry_after = max(attempt.retry_after for attempt in tried.values())
-                await asyncio.sleep(min(left, retry_after + random.uniform(pause / 2, pause)))
+                delay = retry_after + random.uniform(pause / 2, pause)
+                # A busy leader would answer a late attempt after the deadline, and leave its outcome unknown.
+                is_late = best.status == 429 and left - delay < min(2, self.settings.timeout / 4)
+                await asyncio.sleep(left if is_late else min(left, delay))
                 tried, patience, pause = {}, min(2 * patience, 60), min(2 * pause, 1)
                 continue
             attempt = tried[gateway] = Attempt(gateway, self.settings.authorization())

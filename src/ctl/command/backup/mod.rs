@@ -110,7 +110,7 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
         BackupCommand::Rekey(args) => rekey::run(env, &args).await,
         BackupCommand::Set(args) => set::run(env, &args).await,
         BackupCommand::Forget { destination } => forget::run(env, &destination).await,
-        BackupCommand::Follow(args) => report::following(env, follow::run(env, &args)).await,
+        BackupCommand::Follow(args) => report::following(env, Box::pin(follow::run(env, &args))).await,
         BackupCommand::Unfollow => follow::unfollow(env).await,
     }
 }

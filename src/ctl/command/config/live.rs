@@ -79,7 +79,7 @@ impl Live {
     /// Keys and values, as [`Live::with`] reads them back.
     pub(super) fn rows(&self) -> Vec<(String, String)> {
         let typed = |value: String| {
-            if value == "auto" {
+            if value == "off" {
                 "0s".to_owned()
             } else {
                 value.replace([' ', '%'], "")

@@ -1,7 +1,7 @@
 //! Nodes.
 mod add;
 mod change;
-mod restart;
+pub(super) mod restart;
 pub(crate) mod view;
 
 use clap::Subcommand;

@@ -25,7 +25,7 @@ pub enum StandbyCommand {
 
 pub(crate) async fn run(env: &Environment, command: StandbyCommand) -> Ended {
     match command {
-        StandbyCommand::Follow(args) => super::backup::report::following(env, follow::run(env, &args)).await,
+        StandbyCommand::Follow(args) => super::backup::report::following(env, Box::pin(follow::run(env, &args))).await,
         StandbyCommand::Abort(args) => abort::run(env, &args).await,
         StandbyCommand::Promote(args) => promote::run(env, &args).await,
     }

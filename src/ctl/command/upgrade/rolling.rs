@@ -11,6 +11,7 @@ use super::survey::{CatchUp, DrainedBy, Survey, check_access};
 use super::version::Version;
 use super::wait::until_clear;
 use super::{RestartArgs, RolloutArgs, RunArgs, blocker, refuse, status};
+use crate::command::node::restart::check_configurations;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
@@ -46,6 +47,8 @@ pub(crate) async fn restart(env: &Environment, args: &RestartArgs) -> Ended {
         ));
     }
     let plan = Plan::restart(&survey, &args.nodes, &progress.done)?;
+    let restarted = plan.steps.iter().filter(|step| step.needs_restart);
+    check_configurations(&survey.cluster, &Vec::from_iter(restarted.map(|step| step.node.id)))?;
     roll_out(env, &client, &survey, plan, &args.rollout, Some(progress)).await
 }
 

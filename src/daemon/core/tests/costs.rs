@@ -6,7 +6,7 @@ use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, row_key};
 use isx_protocol::request::ChangeContent;
 use isx_protocol::schema::bundle::{Bundle, SchemaText};
 use isx_state::command::Command;
-use isx_state::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, TURN_ANSWERS_BYTES_MAX};
+use isx_state::limits::{ENTRY_BYTES_MAX, ENTRY_WORK_MAX, MADE_BYTES_MAX, TURN_ANSWERS_BYTES_MAX, TURN_WORK_MAX};
 use isx_state::testing::worst_cases::{SLACK, costly, schemas, worst};
 
 impl Cluster {
@@ -119,6 +119,71 @@ fn many_writes_in_one_entry_make_no_more_than_its_bound() {
         left_out.contains(&"a cascade") && left_out.contains(&"a few children with long defaults"),
         "{left_out:?}"
     );
+}
+
+/// Asks node 1 for 256 increments of one large document, and for one small put by another caller.
+#[test]
+fn a_flood_of_costly_writes_takes_many_turns_and_only_its_caller_is_refused() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(60);
+    let large = format!(r#"{{"n":0,"fill":"{}"}}"#, "x".repeat(700_000));
+    cluster.ask(
+        1,
+        Request::write(Write::new("campaign", "big", Change::Put(large.into())), None),
+    );
+    let (clock, mut effects) = (cluster.clock(), Effects::new());
+    let (node, rows) = cluster.nodes.get_mut(&NodeId(1)).expect("there");
+    for tag in 0..=256 {
+        let (name, key) = if tag < 256 {
+            ("flood", "big")
+        } else {
+            ("other", "small")
+        };
+        let change = match tag {
+            256 => Change::Put("{}".into()),
+            _ => Change::Patch(format!(r#"{{"n":{tag}}}"#).into()),
+        };
+        let write = Write {
+            id: RequestId(u128::from(tag) + 100),
+            ..Write::new("campaign", key, change)
+        };
+        let principal = Principal {
+            from: None,
+            name: name.into(),
+            role: Role::Writer,
+        };
+        let request = Request::write(write, None);
+        let asked = Input::Asked {
+            session: SessionId(1),
+            tag,
+            timeout_ms: 5_000,
+            principal,
+            request,
+            bytes: 0,
+        };
+        node.step(clock, asked, rows, &mut effects);
+    }
+    let mut answers = BTreeMap::new();
+    for _ in 0..1_000 {
+        node.settle(clock, rows, &mut effects);
+        let (work, _) = node.last_turn_work();
+        assert!(work <= TURN_WORK_MAX + ENTRY_WORK_MAX, "{work} in one turn");
+        for effect in std::mem::take(&mut effects) {
+            match effect {
+                Effect::Persist { seq, .. } => node.step(clock, Input::Persisted { seq }, rows, &mut effects),
+                Effect::Reply { tag, response, .. } => drop(answers.insert(tag, response)),
+                _ => {}
+            }
+        }
+    }
+    let is_busy = |answer: &&Response| matches!(answer, Response::Error(error) if error.code == Code::Busy);
+    let written = answers
+        .values()
+        .filter(|answer| matches!(answer, Response::Written(_)))
+        .count();
+    assert_eq!(written + answers.values().filter(is_busy).count(), 257);
+    assert!((10..128).contains(&written), "{written} were written");
+    assert!(matches!(answers[&256], Response::Written(_)));
 }
 
 /// Bytes of answers in each turn of a node, while it has some to give, and how many answers they were.

@@ -272,7 +272,7 @@ fn next_answer(chunk: &mut BytesMut) -> Result<Option<(ResponseFrame, usize)>, C
     Ok(Some((codec::decode(&frame)?, before - chunk.len())))
 }
 
-/// The body of a request. What has arrived counts as the caller's until the request is handed in.
+/// The body of a request. It counts as the caller's until the request is handed in.
 async fn read(body: &mut Incoming, bytes_max: usize, holding: &mut Holding) -> Result<Bytes, Problem> {
     if body.is_end_stream() {
         return Ok(Bytes::new());
@@ -284,6 +284,9 @@ async fn read(body: &mut Incoming, bytes_max: usize, holding: &mut Holding) -> R
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large());
     }
+    // Otherwise many bodies could fill the share together, and none of them end.
+    let announced = body.size_hint().lower() as usize;
+    holding.set(announced).map_err(Problem::refused)?;
     let mut whole = BytesMut::new();
     let reading = async {
         while let Some(frame) = body.frame().await {
@@ -295,7 +298,9 @@ async fn read(body: &mut Incoming, bytes_max: usize, holding: &mut Holding) -> R
             if whole.len() + data.len() > bytes_max {
                 return Err(too_large());
             }
-            holding.set(whole.len() + data.len()).map_err(Problem::refused)?;
+            holding
+                .set(announced.max(whole.len() + data.len()))
+                .map_err(Problem::refused)?;
             whole.extend_from_slice(&data);
         }
         Ok(())

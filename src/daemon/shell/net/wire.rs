@@ -247,15 +247,17 @@ impl FrameReader {
         }
     }
 
-    /// Counts the beginning of a long frame. One that is over its sender's share waits a while for others to end.
+    /// Counts a long frame with its whole length, so that those that have begun can end. One that is over its sender's share waits a
+    /// while for them.
     async fn hold(&mut self) -> Result<(), WireReadError> {
         let Some(holding) = &mut self.holding else {
             return Ok(());
         };
-        let bytes = if self.buffer.len() > SHORT_FRAME {
-            self.buffer.len()
-        } else {
-            0
+        let bytes = match self.buffer.first_chunk() {
+            Some(length) if self.buffer.len() > SHORT_FRAME => {
+                self.buffer.len().max(u32::from_le_bytes(*length) as usize)
+            }
+            _ => 0,
         };
         let deadline = Instant::now() + LONG_FRAME_WAIT;
         while holding.set(bytes).is_err() {

@@ -40,6 +40,9 @@ pub fn story(options: &Options) -> Vec<String> {
 
 impl World {
     fn run_whole(&mut self, span: Span) -> Result<Report, Violation> {
+        if self.plan.breaks_link {
+            self.operate_with_broken_link()?;
+        }
         if self.backs_up {
             self.back_up_until(Time(0) + span)?;
         }

@@ -344,7 +344,7 @@ impl World {
         &self.stage.nodes
     }
 
-    fn machine_of(&self, node: NodeId) -> Result<usize, Violation> {
+    pub(super) fn machine_of(&self, node: NodeId) -> Result<usize, Violation> {
         let known = self.machines.iter().position(|machine| machine.id == node);
         known.ok_or_else(|| Violation::new(Property::Calm, format!("there is no {node} in this scenario")))
     }

@@ -53,6 +53,7 @@ mod lanes;
 mod late;
 mod leap;
 mod life;
+mod links;
 mod looking;
 mod loss;
 mod manual;

@@ -181,10 +181,11 @@ pub fn outcome_unknown(id: RequestId) -> Response {
     Response::Error(WireError::new(Code::OutcomeUnknown, text))
 }
 
-/// The refusal of a write behind others of its entry that have done as much as one entry may.
+/// The refusal of a write behind others of its entry that have written as much as one entry may.
 fn too_much_at_once() -> WireError {
-    let text = "the writes before this one in its log entry have done as much as one entry may; this one was not begun";
+    let text =
+        "the writes before this one in its log entry have changed as much as one entry may; this one was not begun";
     let mut error = WireError::new(Code::Busy, text);
-    error.retry_after_ms = 20;
+    error.retry_after_ms = 100;
     error
 }

@@ -274,11 +274,59 @@ def check_timeline(page, local):
     shows(page, "#timeline .linked", "merge to account/short")
 
 
+def check_runs(page, local):
+    enter(page, "#query", "  shop-order ")
+    page.click("#states >> text=failed")
+    shows(page, "#entities", "failed")
+    expect(page.locator("#entities")).not_to_contain_text("completed")
+    page.click("#entities td a >> nth=0")
+    shows(page, "#run .pill", "failed")
+    shows(page, "#steps", "reserve")
+    expect(page.locator("#run button")).to_have_text(["Retry run", "Forget the token"])
+    look(page, "console-run")
+
+    (local.home / "review.toml").write_text('service = "review"\n[workflow]\n')
+    local.sh("isxctl service create review --schema review.toml; isxctl workflow start review r-1")
+    enter(page, "#query", "review/r-1")
+    shows(page, "#run", "waits for a worker, and none is running")
+    expect(page.locator("#list button")).to_have_text(["Cancel run"])
+    page.click("#run button:text('Cancel run')")
+    page.click("dialog button:text('Cancel run')")
+    shows(page, "#run-outcome", "asked to stop")
+    shows(page, "#steps table", "cancel")
+
+    page.click("#holder a")
+    shows(page, "#found-shard", "review, from the start")
+    page.goto(f"{page.url.split('#')[0]}#nothing")
+    shows(page, "#schema", "there is no service `nothing`")
+
+
+def check_long_changes(page, local):
+    for mark in "ab":
+        fields = {f"f{number}": mark for number in range(40)} | {"text": "x" * 900 + f"-{mark}-" + "y" * 900}
+        local.sh(f"isxctl entity account put wide --data '{json.dumps({'n': fields})}'")
+    enter(page, "#query", "account/wide")
+    shows(page, "#timeline li >> nth=0", "x-b-y")
+    expect(page.locator("#timeline li >> nth=0").locator("ins")).to_have_count(41)
+
+
+def check_drain(page, local):
+    page.click("nav >> text=Overview")
+    local.sh("isxctl node drain n3 --yes")
+    shows(page, "#nodes tr:has-text('n3')", "drained")
+    shows(page, "#ops", "done")
+    local.sh("isxctl node undrain n3 --yes")
+    shows(page, "#nodes tr:has-text('n3')", "active")
+
+
 def check_trouble(page, local):
     page.click("nav >> text=Overview")
     shows(page, "#messages", "the profile is locked")
     local.sh("isxctl shard freeze s-5 --for 1h; isxctl shard merge s-4 s-5 --yes --no-wait")
     shows(page, "#ops", "s-5")
+    page.focus("[data-shard=s-5]")
+    shows(page, "#shard", "frozen")
+    shows(page, "#shard", "led by n")
     look(page, "console-findings")
 
     page.click("nav >> text=campaign")
@@ -287,6 +335,8 @@ def check_trouble(page, local):
     shows(page, "#feed", "Stalled")
     page.context.clear_cookies()
     shows(page, "#verdict", "The login has ended")
+    page.reload()
+    shows(page, "body", "You are not logged in")
     page.goto(local.sh("isxctl console"))
     shows(page, "#verdict", "Health: CRITICAL")
     shows(page, "#findings", "n3 does not answer")
@@ -310,6 +360,6 @@ with cluster.running() as local, sync_playwright() as playwright:
         shows(page, "#verdict", "Health: OK")
     for check in (check_charts, check_service, check_text_stays_text, check_entity):
         check(page, local)
-    for check in (check_handlers, check_timeline, check_trouble):
+    for check in (check_handlers, check_timeline, check_runs, check_long_changes, check_drain, check_trouble):
         check(page, local)
     assert all("Failed to load" in error for error in errors), errors

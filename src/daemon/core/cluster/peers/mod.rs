@@ -140,14 +140,14 @@ impl Peers {
                 .values()
                 .filter(|info| info.id != own && info.membership.is_member())
         };
-        let is_unreached = |&peer: &NodeId| {
-            let since = self
-                .links
-                .watched_since(peer)
-                .map(|since| since.max(self.distances.answered(peer)));
-            since.is_some_and(|since| now.since(since) > self.distances.silent_after(peer))
+        let unanswered = |peer: NodeId| {
+            let since = self.links.watched_since(peer);
+            since.map_or(Span(0), |since| now.since(since.max(self.distances.answered(peer))))
         };
+        // Nodes disagree on how far a peer is. So a witness doubts a peer early, and a suspicion takes the distance into account.
+        let is_unreached = |&peer: &NodeId| unanswered(peer) > isx_state::limits::PEER_SILENT_AFTER;
         let (unreached, mut witnesses): (Vec<_>, Vec<_>) = members().map(|info| info.id).partition(is_unreached);
+        let is_silent = |peer| unanswered(peer) > self.distances.silent_after(peer);
         // In a large cluster, only the directory's nodes watch every member.
         let is_directory = |peer| {
             map.shard(DIRECTORY_SHARD)
@@ -155,7 +155,8 @@ impl Peers {
         };
         witnesses
             .retain(|&peer| peer.host() != own.host() && (self.links.neighbours().is_none() || is_directory(peer)));
-        self.reaches.renew(unreached, &BTreeSet::from_iter(witnesses), now)
+        self.reaches
+            .renew(unreached, is_silent, &BTreeSet::from_iter(witnesses), now)
     }
 
     /// Takes what a peer reports of its links. Returns whether its broken ones have changed.

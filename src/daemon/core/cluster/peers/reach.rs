@@ -41,7 +41,13 @@ impl Reaches {
     }
 
     /// Takes the peers that do not answer. `witnesses` answer, and watch every member. Returns whether the broken links have changed.
-    pub(super) fn renew(&mut self, unreached: Vec<NodeId>, witnesses: &BTreeSet<NodeId>, now: Time) -> bool {
+    pub(super) fn renew(
+        &mut self,
+        unreached: Vec<NodeId>,
+        is_silent: impl Fn(NodeId) -> bool,
+        witnesses: &BTreeSet<NodeId>,
+        now: Time,
+    ) -> bool {
         let is_reached = |peer: &&NodeId| {
             let mut reports = witnesses
                 .iter()
@@ -49,7 +55,12 @@ impl Reaches {
             reports.any(|reach| !reach.unreached.contains(peer))
         };
         let since = |&peer: &NodeId| (peer, self.suspected.get(&peer).copied().unwrap_or(now));
-        self.suspected = unreached.iter().filter(is_reached).map(since).collect();
+        self.suspected = unreached
+            .iter()
+            .filter(|&&peer| is_silent(peer))
+            .filter(is_reached)
+            .map(since)
+            .collect();
         let lasting = self
             .suspected
             .iter()

@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::config::Config;
+use crate::shell::telemetry::Counters;
 use crate::shell::telemetry::failures::Attempts;
-use crate::shell::telemetry::{Counters};
 use isx_protocol::trace::TraceSpan;
 
 /// Spans that wait, each under 2 KiB. More are dropped. Unit: spans.
