@@ -137,19 +137,18 @@ groups:
           summary: "the standby is {{ $value | humanizeDuration }} behind"
           description: "Look at: isxctl health STANDBY_BEHIND"
       - alert: IsxHealthCritical
-        expr: max by (code) (isx_health_findings{severity="CRITICAL"}) > 0
+        expr: max without (node, instance) (isx_health_findings{severity="CRITICAL"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "isxctl health {{ $labels.code }}"
       - alert: IsxHealthWarn
-        expr: max by (code) (isx_health_findings{severity="WARN"}) > 0
+        expr: max without (node, instance) (isx_health_findings{severity="WARN"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "isxctl health {{ $labels.code }}"
       - alert: IsxFindings
-        
         expr: isx_findings > 0
         for: 15m
         labels: {severity: info}

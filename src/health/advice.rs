@@ -54,7 +54,7 @@ pub const CODES: [(&str, &str); 73] = [
     ),
     (
         "DATA_DELETED",
-        "The files of a running node were deleted, moved or replaced. The node still has them open, and loses its replicas when it stops. \
+        "The files of a running node were deleted, moved, replaced or truncated. The node still has them open, and loses its replicas when it stops. \
          It hands over its leaderships, its replicas move if another node is free, and a shard refuses writes if all its voters are \
          affected. If the files were only moved within their file system, move them back. Otherwise take a backup now, before \
          any node stops. Then replace the affected nodes one by one. \

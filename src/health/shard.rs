@@ -7,6 +7,7 @@ use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inspection::DATA_DELETED;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
+use isx_protocol::waits::{Object, Wait, WaitCode};
 
 /// How one shard is.
 pub struct ShardHealth<'a> {
@@ -252,17 +253,29 @@ impl Survey {
         }
     }
 
-    /// Whether two nodes answer, and either has no connection to the other. A node that has just started may not have connected yet.
+    /// Whether two nodes answer, and either does not hear the other. A node that has just started may not have connected yet.
     pub fn is_link_down(&self, one: NodeId, other: NodeId) -> bool {
         let running = |node| {
             self.answered
                 .get(&node)
                 .filter(|status| status.uptime_ms >= STARTS_WITHIN_MS)
         };
-        let lacks = |status: &NodeStatus, node| status.peers.iter().any(|peer| peer.node == node && !peer.connected);
+        let lacks = |status: &NodeStatus, node| {
+            let is_silent =
+                |wait: &Wait| wait.code == WaitCode::NodeSilent && wait.of == Object::Node(node) && wait.is_overdue();
+            status.peers.iter().any(|peer| peer.node == node && !peer.connected) || status.waits.iter().any(is_silent)
+        };
         running(one)
             .zip(running(other))
             .is_some_and(|(first, second)| lacks(first, other) || lacks(second, one))
+    }
+
+    /// Whether a node's syncs take longer than a write waits, so that no majority can rely on it.
+    pub fn has_stalled_disk(&self, node: NodeId) -> bool {
+        const STALLED_US: u64 = 3_000_000;
+        self.answered
+            .get(&node)
+            .is_some_and(|status| status.log_sync_us >= STALLED_US)
     }
 
     /// Leaves out the node with the most broken links until none is left, and returns those nodes.

@@ -436,6 +436,14 @@ fn broken_links_are_blamed_on_the_isolated_node() {
 }
 
 #[test]
+fn a_silent_link_counts_as_broken_while_its_connection_lasts() {
+    let mut cluster = sample::cluster().cut(1, 2, 8_000);
+    let peers = cluster.answered.values_mut().flat_map(|status| &mut status.peers);
+    peers.for_each(|peer| peer.connected = true);
+    assert!(cluster.in_order().iter().all(|shard| shard.tolerance() == 0));
+}
+
+#[test]
 fn a_killed_node_has_no_time_of_exit() {
     use isx_protocol::observation::{HOST_LOST, KILLED};
     for (why, is_known) in [(KILLED, false), (HOST_LOST, false), ("writing the log failed", true)] {

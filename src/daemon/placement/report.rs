@@ -204,6 +204,7 @@ fn state(node: &NodeView) -> &'static str {
         _ if node.disk.is_short => "has a nearly full disk",
         _ if node.disk.is_slow && node.maintenance => "is in maintenance with a slow disk",
         _ if node.disk.is_slow => "has a slow disk",
+        _ if !node.broken_links.is_empty() => "has a broken link",
         _ => "is in maintenance",
     }
 }

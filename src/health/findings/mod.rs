@@ -343,7 +343,12 @@ fn clocks(cluster: &Survey, found: &mut Found) {
     let apart = last - first;
     if apart > CLOCKS_APART_MS + cluster.took_ms {
         let (ahead, behind) = (cluster.node_name(ahead), cluster.node_name(behind));
-        let what = format!("the clock of {ahead} is {} ahead of that of {behind}", span(apart));
+        // The wrong one is further from the others.
+        let is_behind = 2 * clocks().filter(|(ms, _)| last - ms < ms - first).count() > cluster.answered.len();
+        let what = match is_behind {
+            true => format!("the clock of {behind} is {} behind that of {ahead}", span(apart)),
+            false => format!("the clock of {ahead} is {} ahead of that of {behind}", span(apart)),
+        };
         let next = format!("synchronize the clocks of {ahead} and {behind} (NTP)");
         found.add("CLOCKS_DIFFER", Severity::Warn, None, what, next);
     }

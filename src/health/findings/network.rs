@@ -9,7 +9,7 @@ use crate::text::span;
 use isx_protocol::failures::connect_to;
 use isx_protocol::id::NodeId;
 use isx_protocol::observation::{Observation, Reach};
-use isx_protocol::waits::{Object, WaitCode, some_of};
+use isx_protocol::waits::some_of;
 
 /// So many silences of a running node are no accident.
 const FLAPS: usize = 3;
@@ -86,7 +86,9 @@ pub(super) fn between_nodes(cluster: &Survey, node: NodeId) -> Option<(&'static 
         lossy.values().max()?,
         names(&lossy)
     );
-    let remedy = format!("repair the network of {name}; `ip -s link` and `netstat -su` show drops");
+    let remedy = format!(
+        "repair the network of {name}; `ip -s link` and `netstat -su` show drops, and `ping -M do -s 1400` a small MTU"
+    );
     Some(("PACKET_LOSS", Diagnosis { what, remedy }))
 }
 
@@ -124,14 +126,10 @@ pub(super) fn flapping(cluster: &Survey, node: NodeId) -> Option<(&'static str, 
 
 /// Whether two running nodes do not hear each other, and no fault of either explains that.
 pub(super) fn is_broken(cluster: &Survey, one: NodeId, other: NodeId) -> bool {
-    let misses = |from, to| {
-        let mut waits = cluster.answered.get(&from).into_iter().flat_map(|status| &status.waits);
-        waits.any(|wait| wait.code == WaitCode::NodeSilent && wait.of == Object::Node(to) && wait.is_overdue())
-    };
-    (cluster.is_link_down(one, other) || misses(one, other) || misses(other, one))
+    cluster.is_link_down(one, other)
         && [one, other]
             .iter()
-            .all(|&node| cluster.answered.contains_key(&node) && hosts::reported(cluster, node).is_none())
+            .all(|&node| hosts::reported(cluster, node).is_none())
 }
 
 /// One finding for each node whose absence would leave no broken link.

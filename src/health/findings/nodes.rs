@@ -8,7 +8,7 @@ use crate::Survey;
 use crate::checks::{self, Check};
 use crate::command;
 use crate::text::{counted, span};
-use isx_protocol::failures::connect_to;
+use isx_protocol::failures::CONNECT_TO;
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::Setting;
 use isx_protocol::member::is_loopback;
@@ -81,7 +81,7 @@ pub(super) fn severity_after(ago_ms: u64) -> Severity {
 fn own_faults(cluster: &Survey, node: &NodeInfo) -> impl Iterator<Item = (&'static str, Severity, Diagnosis)> {
     let (name, status) = (&node.name, cluster.answered.get(&node.id));
     // `NODE_DOWN` and `LINK_DOWN` report these.
-    let is_dial = |task: &str| cluster.nodes.iter().any(|peer| task == connect_to(peer.id));
+    let is_dial = |task: &str| task.starts_with(CONNECT_TO);
     let observations = status.into_iter().flat_map(|status| &status.observations);
     observations.filter_map(move |seen| match seen {
         Observation::Failing(failure) if failure.lasted_ms() >= FAILING_MS && !is_dial(&failure.task) => {

@@ -139,10 +139,10 @@ rules! {
     "DirectoryCommand::SetSettings" "by": 0, REASON_BYTES_MAX, Line;
     "DirectoryStep::AddDestination" "id": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::Begin" "backup": 1, WORD_BYTES_MAX, Word;
+    "DirectoryStep::FollowerFailed" "error": 0, crate::backup::REPORT_BYTES_MAX, Line;
     "DirectoryStep::Record" "backup": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::Reinstate" "successor": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::Report" "error": 0, crate::backup::REPORT_BYTES_MAX, Line;
-    "DirectoryStep::FollowerFailed" "error": 0, crate::backup::REPORT_BYTES_MAX, Line;
     "DirectoryStep::Retire" "successor": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::SetAncestors" "clusters": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::SetSchemas" "unbuilt": 1, POSITION_BYTES_MAX, Service;

@@ -76,9 +76,11 @@ impl Failure {
 /// The task of a node that reads its configuration file again, as a restart would.
 pub const LOAD_CONFIGURATION: &str = "load its configuration, so it would not start again";
 
+pub const CONNECT_TO: &str = "connect to ";
+
 /// The task of a node that dials a peer.
 pub fn connect_to(peer: crate::id::NodeId) -> String {
-    format!("connect to {peer}")
+    format!("{CONNECT_TO}{peer}")
 }
 
 #[test]

@@ -24,9 +24,9 @@ def pieces(size: int) -> Iterator[tuple[int, int]]:
         if os.path.exists("slow"):
             with link:
                 time.sleep(length / BYTES_PER_SECOND)
-                if os.path.exists("congested"):
+        if os.path.exists("congested"):
             time.sleep(8)
-yield start, length
+        yield start, length
 
 
 def listing(prefix: str, is_shallow: bool) -> bytes:
@@ -52,9 +52,9 @@ class Handler(BaseHTTPRequestHandler):
         return unquote(urlsplit(self.path).path)[1:].partition("/")[2]
 
     def answer(self, status: int, body: bytes = b"") -> None:
-                if os.path.exists("revoked"):
+        if os.path.exists("revoked"):
             status, body = 403, b"<Error><Code>InvalidAccessKeyId</Code></Error>"
-self.send_response(status)
+        self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("ETag", f'"{hash(body)}"')
         self.send_header("Last-Modified", self.date_time_string())

@@ -3,7 +3,11 @@ use crate::support::Sandbox;
 
 /// `campaign` is `s-1` below `m` and `s-2` from there on; `profile` is `s-3` and `s-4`. `spare` holds free addresses.
 fn run(script: &str, functions: &str) {
-    let home = Sandbox::with_nodes(3, "--cuts campaign=m --cuts profile=m");
+    run_on(3, script, functions);
+}
+
+fn run_on(nodes: usize, script: &str, functions: &str) {
+    let home = Sandbox::with_nodes(nodes, "--cuts campaign=m --cuts profile=m");
     let spare = [(); 4].map(|()| home.address().to_string()).join(" ");
     for name in ["first", "second"] {
         let own = rcgen::generate_simple_self_signed(["api.example.org".to_owned()]).unwrap();
@@ -84,12 +88,18 @@ mod sweep {
         a_successor_that_never_started_is_replaced = "containers" "successor_that_never_started";
     }
 
+    #[test]
+    #[ignore = "sweep"]
+    fn a_move_waits_for_slow_followers() {
+        super::run_on(4, "remedies", "move_beside_slow_followers");
+    }
+
     isolated! {
         network_faults_are_diagnosed = "operator_cut_off packet_loss small_mtu stale_dns_record";
         host_faults_are_diagnosed = "stopped_daemon crash_loop unwritable_files foreign_node deleted_files";
         partial_faults_are_diagnosed = "settings_beside_an_isolated_node broken_link unmounted_volume blocked_gateway too_many_connections";
         passing_faults_are_diagnosed = "flapping_link starved_node";
-        hidden_faults_are_diagnosed = "broken_configuration stolen_address no_file_descriptors";
+        hidden_faults_are_diagnosed = "broken_configuration stolen_address no_file_descriptors truncated_log";
         failing_followers_are_diagnosed = "failing_followers";
         newcomers_are_diagnosed = "never_started replacement_waits";
         application_faults_are_diagnosed = "narrow_scope expired_token";

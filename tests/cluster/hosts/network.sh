@@ -102,6 +102,11 @@ deleted_files() {
     mv moved lab/n2/data; resolved
 }
 
+truncated_log() {
+    truncate --size 0 lab/n2/data/log.wal
+    DESTRUCTIVE='isxctl recover' diagnosed DATA_DELETED n2 'isxctl health DATA_DELETED'
+}
+
 never_started() {
     isxctl node add --name n4 --no-approval | on 4 isxd join --name n4 --listen 10.0.0.4:7401 --dir lab/n4
     diagnosed NODE_NOT_STARTED 'n4 has joined, but has never connected' 'start isxd on n4'

@@ -42,7 +42,7 @@ flood() {
 
 writes_at_their_limits() {
     isxctl service create wide
-    echo "{\"n\":0,\"list\":[$(seq -s, 100000 249000)]}" > body
+    echo "{\"n\":0,\"list\":[$(seq -s, 100000000 100099900)]}" > body
     calmly flood PUT 'wide/k[1-256]'
     echo '{"n":1}' > body
     calmly flood PATCH 'wide/k[1-256]'
@@ -51,7 +51,7 @@ writes_at_their_limits() {
     echo "{\"put\":{},\"send\":[$(seq -f '{"to":"wide/r%g","action":"put","data":{}}' -s, 999)]}" > body
     calmly flood POST 'wide/s[1-256]/commit'
     echo "{\"items\":[$(seq -f '{"entity":"wide/b%g","commit":{"put":{}}}' -s, 1000)]}" > body
-    calmly flood POST "{$(yes _batch | head -256 | paste -sd,)}"
+    calmly flood POST "{$(seq 256 | sed 's|.*|_batch|' | paste -sd,)}"
     : > body
     calmly flood DELETE 'wide/k[1-256]'
     calmly flood DELETE 'campaign/c[1-256]'

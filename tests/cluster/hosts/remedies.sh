@@ -84,6 +84,23 @@ slow_disk() {
     isxctl dev chaos heal; resolved
 }
 
+# Needs a fourth node.
+move_beside_slow_followers() {
+    local from to node before
+    from=$(leader s-1)
+    to=$(comm -23 <(isxctl node list -o name | sort) <(isxctl shard show s-1 | grep -oE '\bn[0-9]\b' | sort -u))
+    isxctl bench --service campaign --clients 2 --rate 4 --duration 10m > /dev/null 2>&1 &
+    for node in $(isxctl node list -o name | grep -vE "$from|$to"); do isxctl dev chaos slow-disk $node; done
+    await '[ "$(isxctl health -o name | grep -c DISK_SLOW)" = 2 ]'
+    before=$(cat dev/n*/log | grep -c ' s-1 .*is leader')
+    isxctl shard move s-1 --from $from --to $to --yes --no-wait
+    await 'idle || isxctl op show $(newest_op move) | grep "disk of n. is slow"'
+    (($(cat dev/n*/log | grep -c ' s-1 .*is leader') <= before + 1))
+    isxctl dev chaos heal; kill $!
+    await idle
+    says done isxctl op list --all -o plain --columns STATE --filter KIND=move
+}
+
 wrong_clock() {
     isxctl dev time n2 --ahead 1m
     diagnosed n2 CLOCK 'synchronize the clock of n2'

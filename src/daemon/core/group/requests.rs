@@ -8,7 +8,7 @@ use crate::group::request::route::{Route, Router};
 use crate::group::request::{Asked, admit, intake};
 use crate::group::shards::{closing, freeze, membership, merge, seal};
 use crate::replica::Replica;
-use crate::replica::budget::{Caller, Cost};
+use crate::replica::budget::{self, Caller, Cost};
 use crate::replica::{Read, not_leader};
 use crate::shares::Held;
 use crate::turn::turn;
@@ -547,7 +547,7 @@ impl ShardGroup {
             has_chosen_id,
             user: names_user.then_some(principal.name),
         });
-        let work = command.work() + 2 * head_bytes;
+        let work = command.work() + 2 * head_bytes + budget::sending(command.size());
         self.propose_if_admitted(shard, Cost { caller, work }, command, waiting, effects);
     }
 

@@ -24,6 +24,13 @@ pub struct Cost {
     pub work: u64,
 }
 
+/// What a long command adds to its estimate. Heartbeats follow it through the same connection, and its followers answer only after a
+/// sync, so a leader must not have many megabytes under way.
+pub(crate) fn sending(bytes: usize) -> u64 {
+    const FREE_BYTES: usize = 4 << 10;
+    24 * bytes.saturating_sub(FREE_BYTES) as u64
+}
+
 /// The scale at which estimates are right.
 const ONE: u64 = 16;
 const SCALE_MAX: u64 = ONE << 16;

@@ -19,6 +19,8 @@ const ALONE: usize = 8_192;
 /// Longer than any round: one that waited for so long is read in any case.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
+const SHORT_BODY_BYTES: usize = 4 << 10;
+
 /// One principal's budget.
 #[derive(Debug)]
 pub(in crate::shell) struct Turns {
@@ -26,6 +28,8 @@ pub(in crate::shell) struct Turns {
     /// Whether it is in the list of those that are to be filled up.
     is_spent: AtomicBool,
     spent: Spent,
+    /// Held by the long HTTP body that is next.
+    long_body: tokio::sync::Mutex<()>,
 }
 
 /// Budgets that are not full.
@@ -37,7 +41,16 @@ impl Turns {
             left: Semaphore::new(SHARED),
             is_spent: AtomicBool::new(false),
             spent: spent.clone(),
+            long_body: Default::default(),
         })
+    }
+
+    /// Waits until an HTTP body may be parsed. JSON costs much more than a frame, so between two long ones the thread serves all else.
+    pub(in crate::shell) async fn take_for_body(&self, bytes: usize) {
+        if bytes > SHORT_BODY_BYTES {
+            let _next = self.long_body.lock().await;
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Waits until so many bytes of the principal's may be decoded.

@@ -85,6 +85,11 @@ impl Caller {
         if !is_whole && !is_unsent {
             discard(&mut body).await;
         }
+        self.session
+            .account
+            .turns
+            .take_for_body(read.as_ref().map_or(0, Bytes::len))
+            .await;
         let first = self.next.load(Ordering::Relaxed);
         let mut answer = http::answer(&self, &head, read).await;
         // After several questions, the leader may be that of another entity.

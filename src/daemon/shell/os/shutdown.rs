@@ -16,6 +16,8 @@ pub(in crate::shell) struct Signals {
 impl Signals {
     /// Takes them over from their default, which is to die.
     pub(in crate::shell) fn listen() -> io::Result<Self> {
+        // With a handler, a write beyond `ulimit -f` fails with an error that the node can report.
+        drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,

@@ -306,6 +306,10 @@ async fn dial(shared: Arc<Shared>, node: NodeId) {
             (peer.address.clone(), peer.link.is_some(), peer.changed.clone())
         };
         if connected || address.is_empty() {
+            // The peer's own attempt may have succeeded.
+            shared
+                .attempts
+                .note(&isx_protocol::failures::connect_to(node), &Ok::<_, String>(()));
             changed.notified().await;
             // The other side's turn, for a while.
             if shared.node > node && !connected_now(&shared, node) {

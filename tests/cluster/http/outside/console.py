@@ -323,7 +323,7 @@ def check_trouble(page, local):
     page.click("nav >> text=Overview")
     shows(page, "#messages", "the profile is locked")
     local.sh("isxctl shard freeze s-5 --for 1h; isxctl shard merge s-4 s-5 --yes --no-wait")
-    shows(page, "#ops", "s-5")
+    shows(page, "#ops", "s-5 is frozen isxctl shard thaw s-5")
     page.focus("[data-shard=s-5]")
     shows(page, "#shard", "frozen")
     shows(page, "#shard", "led by n")

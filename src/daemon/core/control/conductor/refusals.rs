@@ -6,7 +6,7 @@
 use super::{Conductor, Trouble};
 use isx_protocol::error::Code;
 use isx_protocol::id::{OpId, ShardId};
-use isx_protocol::op::{Task, TaskStep};
+use isx_protocol::op::{Goal, Task, TaskStep};
 use isx_state::time::{Span, Time};
 
 /// A task that was taken back.
@@ -22,6 +22,13 @@ impl Conductor {
     /// Whether a task is to be taken back, because its shard has refused it for long.
     pub(super) fn is_laid_by(&mut self, see: &super::Seen<'_>, task: &Task) -> bool {
         let now = see.now();
+        // An operator's move whose new replica already votes can only go forward, so it waits for voters that lag.
+        if let Some(&Goal::Move { shard, to, .. }) = see.directory.ledger.ops.get(&task.op).map(|op| &op.goal)
+            && let Some(added) = see.map.shard(shard).and_then(|shard| shard.replica_on_host(to))
+            && added.role.votes()
+        {
+            return false;
+        }
         if self.rests(now, task.shard, &task.step) {
             return true;
         }

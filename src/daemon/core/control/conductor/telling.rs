@@ -106,6 +106,15 @@ impl Conductor {
             let trouble = self.trouble.get(&task.shard);
             if let Some(trouble) = trouble.filter(|trouble| now.since(trouble.first) > TELL_TROUBLE_AFTER) {
                 blocked.push(self.tell_trouble(see, task.shard, trouble));
+                let replicas = see.map.shard(task.shard).into_iter().flat_map(|shard| &shard.replicas);
+                let slow = replicas.filter(|replica| see.disk_of(replica.node).is_slow);
+                blocked.extend(slow.map(|replica| replica.node.host()).map(|node| OpBlocker {
+                    code: "DISK_SLOW".to_owned(),
+                    object: node.to_string(),
+                    text: format!("the disk of {node} is slow, so its replica of {} may lag", task.shard),
+                    next: format!("isxctl why {node}"),
+                    since_ms: None,
+                }));
             }
         }
         for (shard, trouble) in self.laid_by_of(now, op.id).filter(|_| !is_over) {
@@ -119,6 +128,20 @@ impl Conductor {
             let leader = see.map.leader(*shard).map(|(_, leader)| leader.host());
             let cut = leader.filter(|&leader| view.is_link_broken(leader, to.host()));
             blocked.splice(0..0, cut.map(|leader| told(&Blocker::broken_link(leader, to.host()))));
+        }
+        if let (Goal::Merge { left, right }, false) = (&op.goal, is_over) {
+            let is_frozen = |id: &&ShardId| {
+                see.map
+                    .shard(**id)
+                    .is_some_and(|shard| shard.is_frozen(see.clock.wall_ms))
+            };
+            blocked.extend([left, right].into_iter().filter(is_frozen).map(|id| OpBlocker {
+                code: "FROZEN".to_owned(),
+                object: id.to_string(),
+                text: format!("{id} is frozen"),
+                next: format!("isxctl shard thaw {id}"),
+                since_ms: None,
+            }));
         }
         let mut shown = op.clone();
         if op.state == OpState::Cancelled {
@@ -137,7 +160,7 @@ impl Conductor {
             && !blocked.is_empty()
             && blocked
                 .iter()
-                .filter(|blocker| blocker.code != Code::NotCaughtUp.to_string())
+                .filter(|blocker| ![Code::NotCaughtUp.to_string(), "DISK_SLOW".to_owned()].contains(&blocker.code))
                 .count()
                 >= tasks;
         // Beyond its first plan, a rebalancing knows only its next steps.

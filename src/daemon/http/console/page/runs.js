@@ -8,8 +8,8 @@ import { members } from "./json.js";
 /** @type {Record<string, string>} */
 const STATES = { pending: "dim", running: "good", parked: "bad", completed: "good", failed: "bad", cancelled: "warn" };
 const STEPS_SHOWN = 200;
-/** The members of an entry that have a column of their own. */
-const OWN_COLUMNS = ["at", "id", "kind", "to", "name"];
+/** The members of an entry that have a column of their own, or that only a replay needs. */
+const NO_DETAILS = ["at", "id", "kind", "to", "name", "args", "seen", "run"];
 
 /** @param {string} service @param {string} [where] The list's current condition. */
 export const stateLinks = (service, where = "") =>
@@ -27,7 +27,7 @@ export const stateLinks = (service, where = "") =>
 function step(number, json) {
   const { at, id, kind, to, name, error } = JSON.parse(json);
   const details = [...members(json)].filter(
-    ([member, value]) => !OWN_COLUMNS.includes(member) && !["null", "false", "{}"].includes(value),
+    ([member, value]) => !NO_DETAILS.includes(member) && !["null", "false", "{}"].includes(value),
   );
   return [
     String(number),
