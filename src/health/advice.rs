@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub const CODES: [(&str, &str); 73] = [
+pub const CODES: [(&str, &str); 75] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -196,6 +196,11 @@ pub const CODES: [(&str, &str); 73] = [
         "LINK_FLAPS",
         "A node has lost and regained contact with its peers at least three times, without a restart. Each time, writes to the shards \
          that it leads pause. Check its cable, switch port and firewall. The finding becomes a note after a minute, and ends after ten.",
+    ),
+    (
+        "LINK_SLOW",
+        "Round trips between a node and its peers take at least 200 ms longer than they did before. The usual cause is a congested \
+         link. Find what else uses it, and run `isxctl op pause` for any operation that moves replicas.",
     ),
     (
         "TASK_FAILING",
@@ -409,6 +414,11 @@ pub const CODES: [(&str, &str); 73] = [
         "Messages wait for a handler, and no worker has pulled for it in the last five seconds. They stay in their inboxes, in \
          order. Start a worker. If one is running, check that it registers this handler, reaches the cluster, and has the role \
          writer for the whole service. `isxctl handler list` shows the backlog.",
+    ),
+    (
+        "HANDLER_FAILING",
+        "A message has waited for a handler for over a minute, and an attempt has failed meanwhile. The finding quotes the last error. \
+         If the lease expired, a worker hangs or is too slow for the handler's `timeout`. The cluster keeps retrying.",
     ),
     (
         "HANDLER_PARKED",

@@ -23,7 +23,7 @@ pub struct ShardHealth<'a> {
     quarantined: usize,
     /// Voters whose files were deleted. They serve until their node stops.
     without_files: usize,
-    /// Sound voters that must be left out, so that the others all reach each other.
+    /// Sound voters with a stalled disk, and those that must be left out so that the others all reach each other.
     cut_off: usize,
     /// The nodes of sound voters that have no link to the leader.
     pub unreachable: Vec<NodeId>,
@@ -231,6 +231,7 @@ impl Survey {
         let is_closing = |name: &str| services.iter().any(|info| info.name == name && info.dropping.is_some());
         let furthest = copies().max_by_key(|(_, status)| status.applied);
         let is_unreachable = |&node: &NodeId| leader.is_some_and(|(leader, _)| self.is_link_down(leader, node));
+        let (stalled, responsive): (Vec<_>, _) = sound.iter().partition(|&&node| self.has_stalled_disk(node));
         ShardHealth {
             shard,
             leader,
@@ -239,7 +240,7 @@ impl Survey {
             quarantined,
             without_files,
             unreachable: sound.iter().copied().filter(is_unreachable).collect(),
-            cut_off: self.cut_off(sound).len(),
+            cut_off: stalled.len() + self.cut_off(responsive).len(),
             absent,
             untold,
             furthest: furthest.map(|(_, status)| status),

@@ -444,6 +444,13 @@ fn a_silent_link_counts_as_broken_while_its_connection_lasts() {
 }
 
 #[test]
+fn a_stalled_disk_lowers_the_tolerance() {
+    let mut cluster = sample::cluster();
+    cluster.answered.get_mut(&NodeId(3)).unwrap().log_sync_us = 10_000_000;
+    assert!(cluster.in_order().iter().all(|shard| shard.tolerance() == 0));
+}
+
+#[test]
 fn a_killed_node_has_no_time_of_exit() {
     use isx_protocol::observation::{HOST_LOST, KILLED};
     for (why, is_known) in [(KILLED, false), (HOST_LOST, false), ("writing the log failed", true)] {

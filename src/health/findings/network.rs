@@ -92,6 +92,27 @@ pub(super) fn between_nodes(cluster: &Survey, node: NodeId) -> Option<(&'static 
     Some(("PACKET_LOSS", Diagnosis { what, remedy }))
 }
 
+/// For a node whose round trips have become much longer. A stall of either end explains that better.
+pub(super) fn congested(cluster: &Survey, node: NodeId) -> Option<(&'static str, Severity, Diagnosis)> {
+    let is_stalled = |node| {
+        cluster
+            .observations()
+            .any(|(of, seen)| of == node && matches!(seen, Observation::Stalled { .. }))
+    };
+    let mut paths = blamed(cluster, node, |seen| match seen {
+        Observation::Delayed { node, by_ms } => Some((node, by_ms)),
+        _ => None,
+    });
+    paths.retain(|&other, _| !is_stalled(node) && !is_stalled(other));
+    let what = format!(
+        "has round trips to {} that take up to {} longer than before",
+        some_of(paths.keys().map(|&other| cluster.node_name(other))),
+        span(*paths.values().max()?)
+    );
+    let remedy = format!("find what congests the network of {}", cluster.node_name(node));
+    Some(("LINK_SLOW", Severity::Warn, Diagnosis { what, remedy }))
+}
+
 /// For a node that has fallen silent and returned several times, without a restart.
 pub(super) fn flapping(cluster: &Survey, node: NodeId) -> Option<(&'static str, Severity, Diagnosis)> {
     let ran_ms = |node| cluster.answered.get(&node).map_or(u64::MAX, |status| status.uptime_ms);

@@ -103,8 +103,9 @@ fn own_faults(cluster: &Survey, node: &NodeInfo) -> impl Iterator<Item = (&'stat
 
 pub fn of_node(cluster: &Survey, node: &NodeInfo) -> Vec<(&'static str, Severity, Diagnosis)> {
     // A fault of the node's own network explains why this machine does not reach it either.
-    let unreachable =
-        network::from_this_machine(cluster, node.id).filter(|_| hosts::reported(cluster, node.id).is_none());
+    let congested = network::congested(cluster, node.id);
+    let is_explained = congested.is_some() || hosts::reported(cluster, node.id).is_some();
+    let unreachable = network::from_this_machine(cluster, node.id).filter(|_| !is_explained);
     let unreachable = unreachable.map(|diagnosis| ("NODE_UNREACHABLE_HERE", Severity::Note, diagnosis));
     let crashed = cluster
         .answered
@@ -115,6 +116,7 @@ pub fn of_node(cluster: &Survey, node: &NodeInfo) -> Vec<(&'static str, Severity
         crashed,
         newcomer(cluster, node),
         network::flapping(cluster, node.id),
+        congested,
     ]
     .into_iter()
     .flatten()

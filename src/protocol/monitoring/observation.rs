@@ -47,6 +47,8 @@ pub enum Observation {
     WasSilent { node: NodeId, ago_ms: u64 },
     /// A peer that is not connected keeps trying to connect.
     PeerDials { node: NodeId },
+    /// Round trips to a peer take this much longer than the shortest one did.
+    Delayed { node: NodeId, by_ms: u64 },
     /// The operating system did not run this node for a part of the time.
     Stalled { percent: u64, ago_ms: u64 },
 }

@@ -79,7 +79,7 @@ mod sweep {
         remedies_for_addresses = "remedies" "wrong_address_of_member all_addresses_changed wrong_address_at_join";
         a_dead_node_leaves_beside_a_merge = "remedies" "merge_beside_a_dead_node";
         predictions_agree_with_runs = "predictions" "refusals drop_with_open_messages removal_of_signer";
-        costly_writes_cause_no_election = "overload" "families large_increments writes_at_their_limits";
+        costly_writes_cause_no_election = "overload" "families large_increments writes_at_their_limits work_at_its_limits";
         a_rate_holds_over_all_nodes = "quotas" "rate scoped_user scoped_messages";
         quotas_survive_a_restore = "quotas" "restored";
         lost_volumes_found_no_cluster = "containers" "two_lost_volumes";
@@ -100,6 +100,7 @@ mod sweep {
         partial_faults_are_diagnosed = "settings_beside_an_isolated_node broken_link unmounted_volume blocked_gateway too_many_connections";
         passing_faults_are_diagnosed = "flapping_link starved_node";
         hidden_faults_are_diagnosed = "broken_configuration stolen_address no_file_descriptors truncated_log";
+        slow_faults_are_diagnosed = "congested_uplink hung_worker";
         failing_followers_are_diagnosed = "failing_followers";
         newcomers_are_diagnosed = "never_started replacement_waits";
         application_faults_are_diagnosed = "narrow_scope expired_token";

@@ -306,3 +306,24 @@ failing_followers() {
     await '! finding BACKUP_BEHIND'
     kill $!
 }
+
+congested_uplink() {
+    on 2 tc qdisc add dev eth0 root tbf rate 2mbit burst 4k latency 2s
+    nsenter --net=/run/netns/h2 python3 -c 'import socket
+out = socket.socket(type=socket.SOCK_DGRAM)
+while True: out.sendto(bytes(1400), ("10.0.0.100", 9))' &
+    diagnosed LINK_SLOW 'n2 has round trips' 'congests the network of n2'
+    kill $!; on 2 tc qdisc delete dev eth0 root; resolved
+}
+
+hung_worker() {
+    printf '%s\n' 'service = "job"' 'handler.run = { create = true, timeout = "2s", attempts = 1000 }' > job.toml
+    isxctl service create job --schema job.toml
+    isxctl entity job call j-1 run --no-wait
+    (while :; do
+        curl -s --cacert lab/ca.pem --cert lab/admin.pem --key lab/admin.key https://10.0.0.2:8401/v1/_work \
+            --json '{"handlers":["job.run"],"waitSeconds":2}' > /dev/null || true
+    done) &
+    diagnosed HANDLER_FAILING 'job.run .*lease expired' 'isxctl why job/j-1'
+    kill $!
+}

@@ -32,11 +32,11 @@ large_increments() {
     grep '"unknown": 0' bench.json
 }
 
-# `flood METHOD PATH` sends the file `body` from 256 clients, which retry as they are told. No attempt may fail or have an unknown outcome.
+# `flood METHOD PATH [OPTIONS]` sends the file `body` from 256 clients, which retry as they are told. No attempt may fail or have an unknown outcome.
 flood() {
     curl -sK dev/curl --parallel --parallel-immediate --parallel-max 256 --http1.1 --no-progress-meter --retry 600 \
-        -X "$1" --json @body -o 'answer-#1' -w '%{http_code}\n' "https://isx.internal/v1/$2" | sort | uniq -c | tee codes.txt
-    grep -qE '^ *256 20[01]$' codes.txt
+        -X "$1" "${@:3}" --json @body -o 'answer-#1' -w '%{http_code}\n' "https://isx.internal/v1/$2" | sort | uniq -c | tee codes.txt
+    grep -qE '^ *256 20[0-2]$' codes.txt
     isxctl metrics --match isx_request_failures_total -o plain --columns VALUE | awk '$1 > 0 { exit 1 }'
 }
 
@@ -55,4 +55,23 @@ writes_at_their_limits() {
     : > body
     calmly flood DELETE 'wide/k[1-256]'
     calmly flood DELETE 'campaign/c[1-256]'
+}
+
+work_at_its_limits() {
+    local data
+    printf '%s\n' 'service = "task"' 'fields.budget.type = "integer"' 'pool.budget = {}' 'handler.run = { create = true }' > task.toml
+    printf '%s\n' 'service = "review"' '[workflow]' > review.toml
+    isxctl service create task --schema task.toml; isxctl service create review --schema review.toml
+    isxctl entity task put holder --data '{"budget":1000000}'
+    data=$(seq -s, 1000 2600)
+    echo "{\"put\":{},\"timers\":[$(seq -f "{\"name\":\"t%g\",\"action\":\"run\",\"afterSeconds\":1,\"data\":{\"d\":[$data]}}" -s, 32)]}" > body
+    calmly flood POST 'task/t[1-256]/commit'
+    echo '{"holder":"task/holder","resource":"budget","amount":1,"ttlSeconds":2}' > body
+    calmly flood POST 'task/t[1-256]/reservations'
+    echo "{\"to\":[$(seq -f '"wide/m%g"' -s, 1000)],\"action\":\"put\",\"data\":{}}" > body
+    calmly flood POST 'task/t[1-256]/messages'
+    echo "{\"d\":[$(seq -s, 10000 53000)]}" > body
+    calmly flood POST 'task/c[1-256]/call/run' -H 'prefer: wait=0'
+    calmly flood POST 'review/r[1-256]/run'
+    calmly flood POST 'review/r[1-256]/run/signals/go'
 }

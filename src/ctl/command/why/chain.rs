@@ -58,7 +58,9 @@ impl Cause {
         }
     }
 
-    pub(super) fn because(self, causes: Vec<Cause>) -> Self {
+    /// Workers that wait for tasks cause nothing.
+    pub(super) fn because(self, mut causes: Vec<Cause>) -> Self {
+        causes.retain(|cause| cause.code != isx_protocol::waits::WaitCode::Work.word());
         Self { causes, ..self }
     }
 }

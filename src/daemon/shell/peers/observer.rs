@@ -23,6 +23,7 @@ const CLOSED_COUNTS_FOR: Duration = Duration::from_secs(10);
 const WINDOW_PACKETS: u64 = 50;
 const LOSSY_WINDOWS: usize = 3;
 const LOSS_PERCENT_MAX: u64 = 5;
+const DELAY_MAX: Duration = Duration::from_millis(200);
 /// The latest silences of a peer are remembered for a while.
 const SILENCES_MAX: usize = 8;
 const SILENCE_COUNTS_FOR: Duration = Duration::from_secs(600);
@@ -42,6 +43,9 @@ pub(super) struct Observed {
     packets: (u64, u64),
     /// The latest windows, newest first. Unit: percent.
     loss: [u64; LOSSY_WINDOWS],
+    /// The shortest round trip since this node's start, and by how much the latest ones exceeded it, newest first.
+    shortest_trip: Option<Duration>,
+    delays: [Duration; LOSSY_WINDOWS],
     is_silent: bool,
     /// When each silence ended, newest first.
     silences: Vec<Instant>,
@@ -68,6 +72,7 @@ impl Observed {
         self.probe = None;
         let path = link.connection.stats().path;
         self.count_packets((path.sent_packets, path.lost_packets));
+        self.count_trip(path.rtt);
         true
     }
 
@@ -83,6 +88,13 @@ impl Observed {
         }
     }
 
+    fn count_trip(&mut self, trip: Duration) {
+        let shortest = self.shortest_trip.map_or(trip, |known| known.min(trip));
+        self.shortest_trip = Some(shortest);
+        self.delays.rotate_right(1);
+        self.delays[0] = trip - shortest;
+    }
+
     fn probed(&mut self, reach: Reach) {
         let was_closed = |&(at, reach): &(Instant, Reach)| reach == Reach::Closed && at.elapsed() < CLOSED_COUNTS_FOR;
         if reach != Reach::HostOnly || !self.probe.as_ref().is_some_and(was_closed) {
@@ -94,6 +106,7 @@ impl Observed {
     pub(super) fn connected(&mut self) {
         *self = Self {
             loss: self.loss,
+            shortest_trip: self.shortest_trip,
             is_silent: self.is_silent,
             silences: std::mem::take(&mut self.silences),
             ..Self::default()
@@ -121,7 +134,19 @@ impl Observed {
             node,
             ago_ms: ago.as_millis() as u64,
         });
-        [stopped, probed, loss, dials].into_iter().flatten().chain(silences)
+        let delay = self
+            .delays
+            .into_iter()
+            .min()
+            .filter(|delay| is_connected && self.probe.is_none() && *delay >= DELAY_MAX);
+        let delayed = delay.map(|delay| Observation::Delayed {
+            node,
+            by_ms: delay.as_millis() as u64,
+        });
+        [stopped, probed, loss, dials, delayed]
+            .into_iter()
+            .flatten()
+            .chain(silences)
     }
 }
 
@@ -216,6 +241,16 @@ mod tests {
         };
         let reported = [90, 0, 30, 30, 30, 30, 2].map(&mut window);
         assert_eq!(reported, [false, false, false, false, true, true, false]);
+    }
+
+    #[test]
+    fn only_a_lasting_delay_is_reported_however_far_the_peer_is() {
+        let mut observed = Observed::default();
+        let reported = [300, 900, 310, 600, 600, 600, 300].map(|ms| {
+            observed.count_trip(Duration::from_millis(ms));
+            observed.list(NodeId(2), true).count() == 1
+        });
+        assert_eq!(reported, [false, false, false, false, false, true, false]);
     }
 
     #[test]
