@@ -40,6 +40,7 @@ impl Rows {
 
 impl State for Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        counts::READS.set(counts::READS.get() + 1);
         self.check(key)?;
         Ok(self.0.get(key).cloned())
     }
@@ -49,6 +50,7 @@ impl State for Rows {
         end: &[u8],
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), StateError> {
+        counts::READS.set(counts::READS.get() + 1);
         for (key, value) in self.0.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
             self.check(key)?;
             if visit(key, value).is_break() {
@@ -64,6 +66,7 @@ impl State for Rows {
 
     fn keep(&mut self, _: isx_state::slice::Slice) {}
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
+        counts::WRITES.set(counts::WRITES.get() + 1);
         let length = value.as_ref().map_or(0, Bytes::len);
         let is_poison = self.4
             && value
@@ -141,6 +144,7 @@ mod clocks;
 mod commit_indexes;
 mod commits;
 mod costs;
+mod counts;
 mod damage;
 mod dropping;
 mod dry_runs;
