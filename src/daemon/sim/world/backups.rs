@@ -379,7 +379,7 @@ impl Tool<'_> {
 
     async fn restore(&self, manifest: &Manifest, rows: &[Rows]) -> Result<(), WireError> {
         let restore = Restore::begin(self, manifest).await?;
-        for ((shard, rows), _) in manifest
+        for ((shard, rows), loaded) in manifest
             .shards
             .iter()
             .zip(rows)
@@ -410,11 +410,14 @@ impl Tool<'_> {
                 }
                 let is_left_out = |(row, value): &(Bytes, Bytes)| matches!(Record::from_row(row, value), Ok(Some(found)) if record::is_deleted_entry(row, &found));
                 let rows = Vec::from_iter(rows.iter().filter(|row| !is_left_out(row)).cloned());
-                let differing = restored
-                    .iter()
-                    .map(comparable)
-                    .zip(rows.iter().map(comparable))
-                    .find(|(new, old)| new != old);
+                // A time to live is shorter by the backup's age, which was lower for what an earlier attempt has loaded.
+                let least_age_ms = if *loaded == Some(0) { restore.age_ms } else { 0 };
+                let differing = restored.iter().map(comparable).zip(rows.iter().map(comparable)).find(
+                    |((new, new_due), (old, old_due))| {
+                        let aged = |age_ms| old_due.map(|due_ms| due_ms.saturating_sub(age_ms));
+                        new != old || !(aged(restore.age_ms)..=aged(least_age_ms)).contains(new_due)
+                    },
+                );
                 if differing.is_some() || restored.len() != rows.len() {
                     return Err(WireError::new(
                         Code::Corrupt,
@@ -427,21 +430,36 @@ impl Tool<'_> {
     }
 }
 
-/// A row without the numbers that a restore assigns anew.
-fn comparable((row, value): &(Bytes, Bytes)) -> (&Bytes, Bytes) {
+/// A row without the numbers that a restore assigns anew, and apart from it the end of its time to live.
+fn comparable((row, value): &(Bytes, Bytes)) -> ((&Bytes, Bytes), Option<u64>) {
+    let mut expiry = None;
     let value = match split_row_key(row).and_then(|(_, kind, _)| RowKind::of(kind)) {
         Some(RowKind::Head) => {
             let mut head = decode_head(row, value).expect("a head");
             (head.changed_at, head.schema.revision) = (0, 0);
+            expiry = head.expires.as_mut().map(|expires| std::mem::take(&mut expires.due_ms));
             head.encode()
         }
         Some(RowKind::Tally) => codec::encode(&Tally {
             bodies: 0,
             ..codec::decode(value).expect("a tally")
         }),
+        Some(RowKind::Timer)
+            if let Ok(Some(Record {
+                data:
+                    record::Data::Timer {
+                        reservation: None,
+                        due_ms,
+                    },
+                ..
+            })) = Record::from_row(row, value) =>
+        {
+            expiry = Some(due_ms);
+            Bytes::new()
+        }
         // Its record omits the place in history.
         Some(RowKind::Inbox) => json::line(&Record::from_row(row, value).expect("a header")).into(),
         _ => value.clone(),
     };
-    (row, value)
+    ((row, value), expiry)
 }

@@ -33,7 +33,7 @@ pub struct Restore<'a, C> {
     manifest: &'a Manifest,
     state: RestoreState,
     /// The time since the backup. Unit: ms.
-    age_ms: u64,
+    pub age_ms: u64,
     /// For each shard of the manifest: how many records it has, or `None` if it is open.
     pub loaded: Vec<Option<u64>>,
 }
