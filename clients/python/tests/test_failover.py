@@ -1,6 +1,8 @@
 import gc
 import os
 import pickle
+import socket
+import threading
 import time
 
 import isx
@@ -21,6 +23,23 @@ def test_a_call_passes_a_broken_node_and_the_next_avoids_it(fault):
     assert service.get("k").version == 1
     assert len(broken.requests) == 1
     assert connect(broken, good, timeout=2).service("s").get("k").document == WRITTEN
+
+
+def test_a_call_passes_a_name_whose_lookup_hangs(monkeypatch):
+    ended, look_up = threading.Event(), socket.getaddrinfo
+
+    def hang(host, *arguments, flags=0, **options):
+        if host == "localhost" and not flags:
+            ended.wait()
+        return look_up(host, *arguments, flags=flags, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", hang)
+    named, good = Node(reply(WRITTEN)), Node(reply(WRITTEN))
+    try:
+        assert isx.Client([named.url.replace("127.0.0.1", "localhost"), good.url], timeout=2).service("s").get("k")
+        assert not named.requests
+    finally:
+        ended.set()
 
 
 def test_a_write_that_was_never_sent_is_not_applied():

@@ -1,5 +1,5 @@
 // Turns arguments into paths, headers and bodies.
-import { randomBytes } from "node:crypto";
+import { randomInt } from "node:crypto";
 
 import { type Condition, predicate } from "./commit.js";
 import { InvalidRequest } from "./errors.js";
@@ -15,7 +15,8 @@ export const REQUEST_OPTIONS = ["idempotencyKey", "waitSeconds", "dryRun", "trac
 
 // isx remembers the keys of this library for ten minutes.
 const RETRY_MS = 540_000;
-const TIMED_ID = 0x6973c2n;
+const TIMED_ID = 0x6973c2;
+const DIGITS = "0123456789abcdefghjkmnpqrstvwxyz";
 const TRACEPARENT = /^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]{0,200})?$/;
 
 /** JavaScript callers have no type checker, and a misspelt condition must not be ignored. */
@@ -40,9 +41,12 @@ export function pathOf(...segments: string[]): string {
 }
 
 export function withQuery(path: string, parameters: JsonObject): string {
-  const pairs = Object.entries(parameters).flatMap(([name, values]) =>
-    [values ?? []].flat().map((value) => `${name}=${encodeURIComponent(String(value))}`),
-  );
+  const pairs = [];
+  for (const name in parameters) {
+    const values = parameters[name] ?? [];
+    for (const value of Array.isArray(values) ? values : [values])
+      pairs.push(`${name}=${encodeURIComponent(String(value))}`);
+  }
   return pairs.length > 0 ? `${path}?${pairs.join("&")}` : path;
 }
 
@@ -122,12 +126,12 @@ export function replyWait(seconds: number): { headers: { prefer: string }; waitM
   return { headers: { prefer: `wait=${seconds}` }, waitMs: 1000 * seconds };
 }
 
-export function decodeWritten<D>({ body, response }: Answer, idempotencyKey: string): Written<D> {
-  const defaults = { requestId: response.headers["isx-request-id"], deliveries: [], reservations: [] };
+export function decodeWritten<D>({ body, headers }: Answer, idempotencyKey: string): Written<D> {
+  const defaults = { requestId: headers["isx-request-id"], deliveries: [], reservations: [] };
   return shaped({ ...defaults, ...body, idempotencyKey }, { key: "string", version: "number", repeated: "boolean" });
 }
 
-export function decodeEntity<D>({ body, response: { headers } }: Answer, key: string): Entity<D> {
+export function decodeEntity<D>({ body, headers }: Answer, key: string): Entity<D> {
   const version = Number(headers["isx-version"] ?? headers.etag?.replace(/[W/"]/g, "")) || undefined;
   return checkEntity({
     key,
@@ -162,8 +166,15 @@ function traceHeader(traceparent: string): Record<string, string> {
  * Unlike another key, it names the same write if the token changes between attempts.
  */
 function newKey(): string {
-  const digits = "0123456789abcdefghjkmnpqrstvwxyz";
-  const id = (BigInt(Math.floor(Date.now() / 1000)) << 88n) | (randomBytes(8).readBigUInt64BE() << 24n) | TIMED_ID;
-  const text = (id << 2n).toString(32).padStart(26, "0");
-  return `r-${text.replace(/./g, (digit) => digits[parseInt(digit, 32)]!)}`;
+  // Its 130 bits are 40 of the time, 64 random ones, the mark and two zeros.
+  const parts: [number, number][] = [
+    [Math.floor(Date.now() / 1000), 8],
+    [randomInt(2 ** 40), 8],
+    [randomInt(2 ** 24) * 2 ** 26 + TIMED_ID * 4, 10],
+  ];
+  let key = "r-";
+  for (const [value, digits] of parts) {
+    for (let unit = 32 ** (digits - 1); unit >= 1; unit /= 32) key += DIGITS[Math.floor(value / unit) % 32];
+  }
+  return key;
 }

@@ -94,23 +94,23 @@ export class Transport {
   }
 
   async #retry<T>(request: Request<T>, deadline: number): Promise<T> {
-    let best: IsxError = new Unavailable("the time for this request has run out");
+    let best: IsxError | undefined;
     let patience = Math.min(ATTEMPT_MS, this.settings.timeoutMs / 4);
     let pause = 50;
     let round: Attempt[] = [];
     for (;;) {
       const left = Math.min(deadline - performance.now(), (request.expires ?? Infinity) - Date.now());
       // Timers may fire a millisecond early.
-      if (left <= 2) throw best;
+      if (left <= 2) throw best ?? new Unavailable("the time for this request has run out");
       const tried = round.map((attempt) => attempt.gateway);
       const gateway = this.router.choose(request.entity, tried);
       if (!gateway) {
         const hasConnected = round.some((attempt) => attempt.isSent);
-        if (best.status === 401 || (best instanceof CertificateError && !hasConnected)) throw best;
+        if (best?.status === 401 || (best instanceof CertificateError && !hasConnected)) throw best;
         const delay =
           Math.max(...round.map((attempt) => attempt.retryAfterMs ?? 0)) + (pause * (1 + Math.random())) / 2;
         // A busy leader would answer a late attempt after the deadline, and leave its outcome unknown.
-        const isLate = best.status === 429 && left - delay < Math.min(2000, this.settings.timeoutMs / 4);
+        const isLate = best?.status === 429 && left - delay < Math.min(2000, this.settings.timeoutMs / 4);
         await sleep(isLate ? left : Math.min(left, delay), undefined, { ref: !request.isBackground });
         [round, patience, pause] = [[], Math.min(2 * patience, 60_000), Math.min(2 * pause, 1000)];
         continue;
@@ -132,7 +132,7 @@ export class Transport {
           this.router.answered(gateway);
           throw error;
         }
-        if (rank(error) >= rank(best)) best = error;
+        if (!best || rank(error) >= rank(best)) best = error;
       }
     }
   }
@@ -146,11 +146,10 @@ export class Transport {
   async #attempt<T>(request: Request<T>, attempt: Attempt, marginMs: number): Promise<T> {
     if (request.needsCurrentNode && !this.#current.has(attempt.gateway)) await this.#requireCurrent({ ...attempt });
     const limit = Math.min(60_000, Math.max(1, Math.floor(attempt.deadline - performance.now() - marginMs)));
-    const headers = { ...request.headers, "isx-timeout-ms": String(limit) };
-    const answer = await this.#connections.exchange(attempt, { ...request, headers });
-    this.router.isStale ||= "isx-leader" in answer.response.headers;
+    const answer = await this.#connections.exchange(attempt, request, ["isx-timeout-ms", String(limit)]);
+    this.router.isStale ||= "isx-leader" in answer.headers;
     if (answer.status < 300) return request.decode(answer);
-    attempt.retryAfterMs = 1000 * Math.max(0, Number(answer.response.headers["retry-after"]) || 0);
+    attempt.retryAfterMs = 1000 * Math.max(0, Number(answer.headers["retry-after"]) || 0);
     throw fromProblem(answer.body);
   }
 

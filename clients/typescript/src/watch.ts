@@ -1,13 +1,14 @@
 // A change stream that resumes at another node.
-import type { IncomingMessage } from "node:http";
+import type { Readable } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { fromProblem, Unavailable } from "./errors.js";
-import { type Answer, describe, EVENT_STREAM, MAX_ANSWER_BYTES } from "./http.js";
+import { describe, EVENT_STREAM, MAX_ANSWER_BYTES } from "./http.js";
 import { parse, shaped } from "./json.js";
 import type { WatchOptions } from "./options.js";
 import { checkNames, pathOf, withQuery } from "./requests.js";
 import type { Change, VersionChange } from "./results.js";
+import type { Gateway } from "./routing.js";
 import type { Transport } from "./transport.js";
 
 type ServerEvent = Partial<Record<string, string>>;
@@ -25,7 +26,7 @@ export class Watch<D> implements AsyncIterable<Change<D>> {
   readonly #path: string;
   #cursor: string | null;
   #hasPosition: boolean;
-  #stream?: Answer & { events: AsyncGenerator<ServerEvent, never> };
+  #stream?: { gateway: Gateway; stream: Readable; events: AsyncGenerator<ServerEvent, never> };
   #batch: Change<D>[] = [];
   #ready: Change<D>[] = [];
   #isClosed = false;
@@ -76,7 +77,7 @@ export class Watch<D> implements AsyncIterable<Change<D>> {
   }
 
   #disconnect(): void {
-    this.#stream?.response.destroy();
+    this.#stream?.stream.destroy();
     this.#stream = undefined;
     this.#batch = [];
   }
@@ -90,8 +91,8 @@ export class Watch<D> implements AsyncIterable<Change<D>> {
 
   async #advance(idleTimeoutMs: number): Promise<void> {
     if (!this.#stream) return this.#connect();
-    const { gateway, response, events } = this.#stream;
-    const timer = setTimeout(() => response.destroy(new Error("timed out")), idleTimeoutMs);
+    const { gateway, stream, events } = this.#stream;
+    const timer = setTimeout(() => stream.destroy(new Error("timed out")), idleTimeoutMs);
     try {
       this.#take((await events.next()).value);
     } catch (cause) {
@@ -108,9 +109,9 @@ export class Watch<D> implements AsyncIterable<Change<D>> {
       method: "GET",
       path: this.#path,
       headers: { accept: EVENT_STREAM, ...(this.#cursor && { "last-event-id": this.#cursor }) },
-      decode: (answer) => {
-        if (answer.body) throw new TypeError("the answer is not an event stream");
-        return { ...answer, events: readEvents(answer.response) };
+      decode: ({ gateway, stream }) => {
+        if (!stream) throw new TypeError("the answer is not an event stream");
+        return { gateway, stream, events: readEvents(stream) };
       },
     });
   }
@@ -136,9 +137,9 @@ export class Watch<D> implements AsyncIterable<Change<D>> {
   }
 }
 
-async function* readEvents(response: IncomingMessage): AsyncGenerator<ServerEvent, never> {
+async function* readEvents(stream: Readable): AsyncGenerator<ServerEvent, never> {
   let rest = "";
-  for await (const chunk of response.setEncoding("utf8") as AsyncIterable<string>) {
+  for await (const chunk of stream.setEncoding("utf8") as AsyncIterable<string>) {
     const blocks = (rest + chunk).split("\n\n");
     rest = blocks.pop() ?? "";
     for (const block of blocks) yield Object.fromEntries(block.split("\n").filter(Boolean).map(parseLine));

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import math
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
+from ._blocking import sleep
 from ._codec import typed
 from ._errors import NO_SERVICE, IsxError, NotFound, Refused, Unavailable, unknown_outcome
 from ._requests import decode_call, path_of
@@ -75,7 +75,7 @@ class AsyncCallHandle(Generic[R]):
             except Unavailable as error:
                 # This error would claim that the call has changed nothing.
                 known = CallState(self.request, "queued", cause=f"its outcome cannot be read: {error}")
-                await asyncio.sleep(0.05)
+                await sleep(0.05)
         if known.state == "replied":
             return cast(
                 R, typed(known.reply, self._reply_type, "the reply", self._service._transport.settings.decimals)

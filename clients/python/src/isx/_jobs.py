@@ -1,6 +1,5 @@
 """Counts, and jobs: changes of many entities that the cluster makes by itself."""
 
-import asyncio
 import time
 from collections.abc import Mapping
 from datetime import datetime
@@ -8,6 +7,7 @@ from typing import Any, Literal
 
 from msgspec import Struct, convert
 
+from ._blocking import sleep
 from ._commit import Commit
 from ._http import Answer
 from ._json import Object, dumps
@@ -74,7 +74,7 @@ async def wait(transport: Transport, job: str, seconds: float) -> Job:
     while (found := await read(transport, job)).ended is None:
         if time.monotonic() - began >= seconds:
             raise TimeoutError(f"{job} is still {found.state} after {seconds} seconds")
-        await asyncio.sleep(pause)
+        await sleep(pause)
         pause = min(1.5 * pause, 0.4)
     return found
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import cache
 from typing import Any, TypeAlias
 from uuid import UUID
 
@@ -31,8 +32,8 @@ def dumps(value: object) -> str:
 
     NaN and infinity raise `ValueError`.
     """
-    text = json.dumps(value, default=_encode, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-    return _MARKED.sub(r"\1", text)
+    text = _ENCODER.encode(value)
+    return _MARKED.sub(r"\1", text) if _MARK in text else text
 
 
 def exact_dumps(value: object) -> str:
@@ -46,8 +47,13 @@ def to_json(value: object, keeps_none: bool) -> str:
 
 
 def loads(text: bytes, decimals: bool = False, *, is_exact: bool = False) -> Any:
+    return _decoder(decimals, is_exact).decode(text.decode(errors="surrogatepass"))
+
+
+@cache
+def _decoder(decimals: bool, is_exact: bool) -> json.JSONDecoder:
     fraction = Decimal if decimals else exact_fraction if is_exact else _fraction
-    return json.loads(text, parse_float=fraction, parse_int=_integer)
+    return json.JSONDecoder(parse_float=fraction, parse_int=_integer)
 
 
 def exact_fraction(text: str) -> float | Decimal:
@@ -139,6 +145,9 @@ def _encode(value: object) -> object:
     if (fields := fields_of(value)) is not None:
         return dict(fields)
     raise TypeError(f"JSON cannot hold a value of type {type(value).__name__}")
+
+
+_ENCODER = json.JSONEncoder(default=_encode, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 
 
 def _fraction(text: str) -> float | Decimal:

@@ -1,5 +1,6 @@
 """Turns arguments into paths, headers and bodies."""
 
+import itertools
 import math
 import re
 import secrets
@@ -24,6 +25,8 @@ T = TypeVar("T")
 MAX_ITEMS = 1000
 MAX_BODY_BYTES = 1 << 20
 _TIMED_ID = 0x6973C2
+_DIGIT_PAIRS = ["".join(pair) for pair in itertools.product("0123456789abcdefghjkmnpqrstvwxyz", repeat=2)]
+_is_plain = re.compile("[A-Za-z0-9_.~-]+").fullmatch
 _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]{0,200})?")
 
 
@@ -31,12 +34,12 @@ def path_of(*segments: str) -> str:
     for segment in segments:
         if not isinstance(segment, str) or not segment:
             raise ValueError(f"a key or name must be a non-empty string, not {segment!r}")
-    return "/v1/" + "/".join(quote(segment, safe="") for segment in segments)
+    return "/v1/" + "/".join([part if _is_plain(part) else quote(part, safe="") for part in segments])
 
 
 def with_query(path: str, parameters: Mapping[str, object]) -> str:
     given = {name: value for name, value in parameters.items() if value is not None}
-    query = urlencode(given, doseq=True, quote_via=quote)
+    query = given and urlencode(given, doseq=True, quote_via=quote)
     return f"{path}?{query}" if query else path
 
 
@@ -139,9 +142,8 @@ def _new_key() -> str:
 
     Unlike another key, it names the same write if the token changes between attempts.
     """
-    digits = "0123456789abcdefghjkmnpqrstvwxyz"
     bits = (int(time.time()) << 88 | secrets.randbits(64) << 24 | _TIMED_ID) << 2
-    return "r-" + "".join(digits[bits >> shift & 31] for shift in range(125, -1, -5))
+    return "r-" + "".join([_DIGIT_PAIRS[bits >> shift & 1023] for shift in range(120, -1, -10)])
 
 
 def _checked_key(given: str) -> str:

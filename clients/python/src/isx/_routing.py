@@ -52,9 +52,11 @@ class Router:
     def choose(self, entity: tuple[str, str] | None, tried: Collection[Gateway]) -> Gateway | None:
         """Prefer the leader, then the gateway that answered last, then the one that failed longest ago."""
         leader = self._urls.get(self._leader(*entity)) if entity else None
+        if (first := self.gateways.get(leader or "")) and first.is_healthy and first not in tried:
+            return first
         untried = [gateway for gateway in self.gateways.values() if gateway not in tried]
         if healthy := [gateway for gateway in untried if gateway.is_healthy]:
-            return max(healthy, key=lambda gateway: (gateway.url == leader, gateway.answered_at))
+            return max(healthy, key=lambda gateway: gateway.answered_at)
         return min(untried, key=lambda gateway: gateway.failed_at, default=None)
 
     def answered(self, gateway: Gateway) -> None:

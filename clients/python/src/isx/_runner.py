@@ -1,7 +1,4 @@
-"""Runs an `AsyncClient` on a thread of its own.
-
-Blocking sockets limit each read, not the whole exchange, so a node that trickles bytes could hold a call for ever.
-"""
+"""Runs an `AsyncClient` for blocking callers: calls on the caller's thread, and watches on a thread of its own."""
 
 import asyncio
 import contextlib
@@ -10,11 +7,16 @@ import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 
+from . import _blocking
 from ._async import AsyncClient
 from ._errors import ConfigurationError
 from ._threads import Latch, native_event_loop, start_native_thread
 
 T = TypeVar("T")
+
+
+async def next_of(items: AsyncIterator[T]) -> T | None:
+    return await anext(items, None)
 
 
 class _Call(Generic[T]):
@@ -46,10 +48,19 @@ class Runner:
         self._lock = threading.RLock()
         self._is_closed = self._is_stopping = self._has_stopped = False
         self._closers: list[Latch] = []
-        self._loop = native_event_loop()
+        self._loop = client._transport.background = native_event_loop()
         start_native_thread(self._serve)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        if os.getpid() != self._pid:
+            coroutine.close()
+            raise RuntimeError("cannot continue an iteration after a fork")
+        if self._is_closed:
+            coroutine.close()
+            raise ConfigurationError("the client is closed")
+        return _blocking.run(coroutine)
+
+    def run_on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
         if self._is_own_thread() or os.getpid() != self._pid:
             coroutine.close()
             raise RuntimeError("cannot call the client from its own callback, or continue an iteration after a fork")
@@ -68,19 +79,14 @@ class Runner:
             raise
         return call.task.result()
 
-    def next(self, items: AsyncIterator[T]) -> T | None:
-        async def step() -> T | None:
-            return await anext(items, None)
-
-        return self.run(step())
-
     def iterate(self, items: AsyncIterator[T]) -> Iterator[T]:
-        while (item := self.next(items)) is not None:
+        while (item := self.run(next_of(items))) is not None:
             yield item
 
     def close(self) -> None:
         if os.getpid() != self._pid:
             return
+        self.client._transport.connections.close_blocking()
         with self._lock:
             self._is_closed = True
             # An earlier call may have closed the loop.

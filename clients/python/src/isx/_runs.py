@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import math
 import time
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeAlias, TypeVar, cas
 
 from msgspec import convert
 
+from ._blocking import sleep
 from ._calls import POLL_SECONDS, check_wait
 from ._codec import encode, typed
 from ._commit import Condition
@@ -131,7 +131,7 @@ class AsyncRun(Generic[R]):
             except Unavailable:
                 if time.monotonic() >= deadline:
                     raise
-                await asyncio.sleep(0.05)
+                await sleep(0.05)
         if known.state == "completed":
             return cast(R, typed(known.result, self._result_type, "the result", self._transport.settings.decimals))
         kind = {"failed": RunFailed, "cancelled": RunCancelled}.get(known.state, RunPending)

@@ -47,7 +47,7 @@ from ._results import (
     VersionChange,
     Written,
 )
-from ._runner import Runner
+from ._runner import Runner, next_of
 from ._runs import Run, RunState, RunStatus, Where
 from ._update import Update
 from ._watch import AsyncWatch
@@ -212,11 +212,13 @@ class Service(Generic[D, Input, Patch]):
 
     def watch(self, **options: Unpack[WatchOptions]) -> Watch[D]:
         """Follow the changes that are committed after this call returns, or those after `cursor`."""
-        return Watch(self._client, self._run(self._async.watch(**options).__aenter__()))
+        return Watch(self._client, self._client._runner.run_on_loop(self._async.watch(**options).__aenter__()))
 
     def watch_versions(self, **options: Unpack[VersionWatchOptions]) -> VersionWatch[D]:
         """Like `watch`, but report every retained version with its document and the one that it replaced."""
-        return VersionWatch(self._client, self._run(self._async.watch_versions(**options).__aenter__()))
+        return VersionWatch(
+            self._client, self._client._runner.run_on_loop(self._async.watch_versions(**options).__aenter__())
+        )
 
     def post(
         self, document: Input | D, *, ttl_seconds: int | None = None, **options: Unpack[RequestOptions]
@@ -367,14 +369,14 @@ class Watch(Generic[D]):
         return self
 
     def __next__(self) -> Change[D]:
-        if change := self._runner.next(self._watch):
+        if change := self._runner.run_on_loop(next_of(self._watch)):
             return change
         raise StopIteration
 
     def close(self) -> None:
         """End the iteration, also from another thread."""
         with contextlib.suppress(ConfigurationError):
-            self._runner.run(self._watch.close())
+            self._runner.run_on_loop(self._watch.close())
 
 
 class VersionWatch(Watch[D]):

@@ -4,11 +4,14 @@ import asyncio
 import contextlib
 import math
 import random
+import threading
 import time
 from collections.abc import Callable
+from contextvars import Context
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar
 
+from ._blocking import is_blocking, sleep
 from ._errors import (
     NO_SERVICE,
     CertificateError,
@@ -34,7 +37,7 @@ _RETRY_SECONDS = 540
 _CLUSTER = "/v1/_cluster"
 
 
-@dataclass
+@dataclass(slots=True)
 class Request(Generic[T]):
     method: str
     path: str
@@ -64,8 +67,11 @@ class Transport:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.router = Router(settings.addresses)
-        self._connections = Connections(settings)
+        self.connections = Connections(settings)
         self._loops = PerLoop(_LoopState)
+        self._blocking_slots = threading.Semaphore(_MAX_CALLS)
+        self.background: asyncio.AbstractEventLoop | None = None
+        """The loop that refreshes the map for blocking calls."""
         self._refreshed_at = -math.inf
         self._current: set[str] = set()
 
@@ -73,15 +79,14 @@ class Transport:
         if refresh := self._loops.get().refresh:
             refresh.cancel()
             await asyncio.wait([refresh])
-        await self._connections.close()
+        self.connections.close()
 
     async def call(self, request: Request[T]) -> T:
         self._refresh_if_due()
         key = request.headers.get("idempotency-key")
         deadline = time.monotonic() + self.settings.timeout + request.wait
         try:
-            slots = self._loops.get().slots
-            await self._take_slot(slots, deadline)
+            slots = await self._take_slot(deadline)
             try:
                 return await self._retry(request, deadline)
             finally:
@@ -101,23 +106,35 @@ class Transport:
 
         self._refreshed_at = time.monotonic()
         cluster = await self._retry(Request("GET", _CLUSTER, learn), time.monotonic() + self.settings.timeout)
-        await asyncio.gather(*map(self._probe, self.router.due_for_probe()))
+        if is_blocking.get():
+            for gateway in self.router.due_for_probe():
+                await self._probe(gateway)
+        else:
+            await asyncio.gather(*map(self._probe, self.router.due_for_probe()))
         return cluster
 
-    async def _take_slot(self, slots: asyncio.Semaphore, deadline: float) -> None:
-        try:
-            async with asyncio.timeout(deadline - time.monotonic()):
-                await slots.acquire()
-        except TimeoutError:
-            raise Unavailable(f"timed out behind {_MAX_CALLS} other calls of this client") from None
+    async def _take_slot(self, deadline: float) -> asyncio.Semaphore | threading.Semaphore:
+        if is_blocking.get():
+            if self._blocking_slots.acquire(timeout=deadline - time.monotonic()):
+                return self._blocking_slots
+        elif not (slots := self._loops.get().slots).locked():
+            await slots.acquire()
+            return slots
+        else:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(deadline - time.monotonic()):
+                    await slots.acquire()
+                return slots
+        raise Unavailable(f"timed out behind {_MAX_CALLS} other calls of this client")
 
     async def _retry(self, request: Request[T], deadline: float) -> T:
-        best: NotApplied = Unavailable("the time for this request has run out")
+        best: NotApplied | None = None
         patience, pause = min(_ATTEMPT_SECONDS, self.settings.timeout / 4), 0.05
         tried: dict[Gateway, Attempt] = {}
         while (left := min(deadline - time.monotonic(), request.expires - time.time())) > 0:
             gateway = self.router.choose(request.entity, tried)
             if gateway is None:
+                assert best
                 has_connected = any(attempt.is_sent for attempt in tried.values())
                 if best.status == 401 or (isinstance(best, CertificateError) and not has_connected):
                     break
@@ -125,16 +142,15 @@ class Transport:
                 delay = retry_after + random.uniform(pause / 2, pause)
                 # A busy leader would answer a late attempt after the deadline, and leave its outcome unknown.
                 is_late = best.status == 429 and left - delay < min(2, self.settings.timeout / 4)
-                await asyncio.sleep(left if is_late else min(left, delay))
+                await sleep(left if is_late else min(left, delay))
                 tried, patience, pause = {}, min(2 * patience, 60), min(2 * pause, 1)
                 continue
-            attempt = tried[gateway] = Attempt(gateway, self.settings.authorization())
+            attempt = tried[gateway] = self._begin(gateway, min(left, patience + request.wait))
             try:
-                result = await self._attempt(request, attempt, min(left, patience), min(left, patience + request.wait))
+                result = await self._attempt(request, attempt, min(left, patience) / 5)
             except NotApplied as error:
                 if settles_all_attempts(error):
-                    had_earlier = request.may_be_applied or attempt.is_resent
-                    request.may_be_applied = request.has_separate_attempts and had_earlier
+                    request.may_be_applied &= request.has_separate_attempts
                 elif attempt.is_sent and request.is_write and not precedes_the_log(error):
                     request.may_be_applied = True
                 # A node that is cut off may not have a new token yet.
@@ -143,24 +159,27 @@ class Transport:
                 elif not attempt.retry_after:
                     self.router.answered(gateway)
                     raise
-                best = max(error, best, key=_rank)
+                best = max(error, best or error, key=_rank)
             else:
                 self.router.answered(gateway)
                 return result
-        raise best
+        raise best or Unavailable("the time for this request has run out")
 
-    async def _attempt(self, request: Request[T], attempt: Attempt, patience: float, limit: float) -> T:
-        # The node must give up first, so that its reason arrives.
-        headers = {**request.headers, "isx-timeout-ms": str(math.ceil(1000 * min(60, limit - patience / 5)))}
-        if request.wait:
-            headers.setdefault("prefer", f"wait={request.wait}")
+    def _begin(self, gateway: Gateway, limit: float) -> Attempt:
+        return Attempt(gateway, self.settings.authorization(), time.monotonic() + limit)
+
+    async def _attempt(self, request: Request[T], attempt: Attempt, margin: float) -> T:
+        """The node gives up `margin` seconds before the client, so that its reason arrives."""
         try:
-            async with asyncio.timeout(limit):
-                if request.needs_current_node:
-                    await self._require_current(replace(attempt))
-                answer = await self._connections.exchange(
-                    attempt, request.method, request.path, headers, request.body, request.is_exact
-                )
+            if request.needs_current_node:
+                await self._require_current(replace(attempt))
+            limit = min(60, attempt.deadline - time.monotonic() - margin)
+            headers = {**request.headers, "isx-timeout-ms": str(max(1, math.ceil(1000 * limit)))}
+            if request.wait:
+                headers.setdefault("prefer", f"wait={request.wait}")
+            answer = await self.connections.exchange(
+                attempt, request.method, request.path, headers, request.body, request.is_exact
+            )
             self.router.is_stale |= "isx-leader" in answer.response.headers
             if answer.response.status < 300:
                 return request.decode(answer)
@@ -177,7 +196,7 @@ class Transport:
     async def _require_current(self, attempt: Attempt) -> None:
         """Nodes without the cluster route ignore a write's parameters: they would commit a dry run."""
         if attempt.gateway.url not in self._current:
-            answer = await self._connections.exchange(attempt, "GET", _CLUSTER, {})
+            answer = await self.connections.exchange(attempt, "GET", _CLUSTER, {})
             if answer.response.status in (400, 404):
                 raise Unavailable(f"{attempt.gateway.url} is too old for dry_run and ttl_seconds; upgrade it")
             if answer.response.status != 200:
@@ -185,9 +204,19 @@ class Transport:
             self._current.add(attempt.gateway.url)
 
     def _refresh_if_due(self) -> None:
-        is_due = time.monotonic() - self._refreshed_at > (1 if self.router.is_stale else 30)
+        if not self.settings.discover or time.monotonic() - self._refreshed_at <= (1 if self.router.is_stale else 30):
+            return
+        if is_blocking.get() and self.background:
+            self._refreshed_at = time.monotonic()
+            # The client may be closing.
+            with contextlib.suppress(RuntimeError):
+                self.background.call_soon_threadsafe(self._begin_refresh, context=Context())
+        else:
+            self._begin_refresh()
+
+    def _begin_refresh(self) -> None:
         state = self._loops.get()
-        if self.settings.discover and is_due and (state.refresh is None or state.refresh.done()):
+        if state.refresh is None or state.refresh.done():
             state.refresh = asyncio.create_task(self._refresh_quietly())
 
     async def _refresh_quietly(self) -> None:
@@ -199,7 +228,7 @@ class Transport:
     async def _probe(self, gateway: Gateway) -> None:
         request: Request[Any] = Request("GET", _CLUSTER, lambda answer: answer.body["nodes"])
         try:
-            await self._attempt(request, Attempt(gateway, self.settings.authorization()), 1, 1)
+            await self._attempt(request, self._begin(gateway, 1), 0.2)
             gateway.is_healthy = True
         except NotApplied:
             self.router.failed(gateway)

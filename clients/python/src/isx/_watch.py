@@ -11,36 +11,38 @@ from msgspec import convert
 from msgspec.structs import replace
 
 from ._errors import Unavailable, from_problem
-from ._http import BROKEN, EVENT_STREAM, MAX_ANSWER_BYTES, Answer, describe
+from ._http import BROKEN, EVENT_STREAM, Answer, describe
 from ._json import loads
 from ._options import WatchOptions, check_names
 from ._requests import path_of, with_query
 from ._results import Change, D, VersionChange
 from ._transport import Request, Transport
+from ._wire import MAX_ANSWER_BYTES
 
 
 class _Stream:
     """The server-sent events of one connection. A cancelled read loses nothing."""
 
     def __init__(self, answer: Answer) -> None:
-        if answer.body is not None:
+        if answer.stream is None:
             raise ValueError("the answer is not an event stream")
-        self.gateway, self.response = answer.gateway, answer.response
-        self._buffer = bytearray()
+        self.gateway, self.stream, self._response = answer.gateway, answer.stream, answer.response
+        self._buffer = bytearray(answer.response.take())
         self._waited = 0.0
 
     async def read(self, idle_timeout: float) -> dict[bytes, bytes]:
         while (end := self._buffer.find(b"\n\n")) < 0:
             began = time.monotonic()
             try:
-                async with asyncio.timeout(idle_timeout - self._waited):
-                    chunk = await self.response.content.readany()
+                if self._response.is_whole or len(self._buffer) > MAX_ANSWER_BYTES:
+                    raise ConnectionError("the stream broke off")
+                if self._waited >= idle_timeout:
+                    raise TimeoutError
+                self._response.feed(await self.stream.connection.receive(began + idle_timeout - self._waited))
             finally:
                 # The wait for one event adds up across chunks and cancelled reads.
                 self._waited += time.monotonic() - began
-            if not chunk or len(self._buffer) > MAX_ANSWER_BYTES:
-                raise ConnectionError("the stream broke off")
-            self._buffer += chunk
+            self._buffer += self._response.take()
         self._waited = 0
         lines = [line.partition(b":") for line in bytes(self._buffer[:end]).split(b"\n")]
         del self._buffer[: end + 2]
@@ -112,7 +114,7 @@ class AsyncWatch(Generic[D]):
 
     def _disconnect(self) -> None:
         if self._stream:
-            self._stream.response.close()
+            self._stream.stream.close()
         self._stream, self._batch = None, []
 
     async def _advance(self, idle_timeout: float) -> None:
