@@ -125,6 +125,7 @@ struct Cluster {
     sent: BTreeMap<(u64, u64), usize>,
     /// The batches that nodes have sent each other, with their ids.
     batches: Vec<(u64, Vec<Parcel>)>,
+    failed_batches: usize,
     loses_receipts: bool,
     /// This node receives no Raft messages of this shard.
     isolated: Option<(NodeId, ShardId)>,
@@ -277,6 +278,7 @@ impl Cluster {
             under_way: Vec::new(),
             sent: BTreeMap::new(),
             batches: Vec::new(),
+            failed_batches: 0,
             loses_receipts: false,
             isolated: None,
             wall_offset_ms: 0,
@@ -345,6 +347,7 @@ impl Cluster {
                         match &message {
                             Message::Deliver { id, parcels, .. } => self.batches.push((*id, parcels.clone())),
                             Message::Delivered { .. } if self.loses_receipts => continue,
+                            Message::Delivered { failed, .. } => self.failed_batches += usize::from(*failed),
                             Message::Raft(raft) if self.isolated == Some((peer, raft.shard)) => continue,
                             _ => {}
                         }

@@ -7,11 +7,12 @@ use crate::group::messages::deliver;
 use crate::group::shards::freeze;
 use crate::replica::Replica;
 use crate::replica::budget::Cost;
+use crate::replica::propose::crowded;
 use crate::turn::turn;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::Position;
-use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::parcel::{Content, Parcel};
 use isx_protocol::request::Response;
 use isx_protocol::schema::index;
 use isx_state::command::Command;
@@ -177,8 +178,7 @@ impl ShardGroup {
         }
         self.touch(shard);
         if parcels.len() > 0 {
-            let receipts = parcels.map(|parcel| (parcel.slot, Receipt::Crowded));
-            self.reply(waiting, Response::Receipts(receipts.collect()), None, None, effects);
+            self.reply(waiting, crowded(parcels.as_slice()), None, None, effects);
         }
     }
 }

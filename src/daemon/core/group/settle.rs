@@ -114,9 +114,9 @@ impl ShardGroup {
                 self.cluster.levels.progress().active,
                 &mut failed,
             );
-            for (waiting, error) in failed {
+            for (waiting, response) in failed {
                 let hint = self.hint_of(replica);
-                self.reply(waiting, Response::Error(error), hint, None, effects);
+                self.reply(waiting, response, hint, None, effects);
             }
             let has_released = replica.take_ready(seq, write, effects);
             replica.note_log_time(now);

@@ -11,6 +11,8 @@ use crate::waiting::{Waiter, Waiting};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::journal::Stamp;
+use isx_protocol::parcel::{Parcel, Receipt};
+use isx_protocol::request::Response;
 use isx_state::command::{Command, Payload};
 use isx_state::knobs;
 
@@ -65,6 +67,19 @@ impl Batch {
         }
         (!batch.commands.is_empty()).then_some(batch)
     }
+}
+
+/// The answer to a command for which the log has no room. An error would also fail the other commands of a batch of parcels.
+fn dropped(command: &Command) -> Response {
+    match command {
+        Command::Deliver(parcels) => crowded(parcels),
+        _ => Response::Error(not_leader()),
+    }
+}
+
+/// Leaves these parcels with their senders, which try again soon.
+pub(crate) fn crowded(parcels: &[Parcel]) -> Response {
+    Response::Receipts(parcels.iter().map(|parcel| (parcel.slot, Receipt::Crowded)).collect())
 }
 
 /// The work at which a leader aims for each entry. What an entry has beyond its limit is refused.
@@ -136,7 +151,7 @@ impl Replica {
     }
 
     /// Turns queued commands into entries and queued reads into a round. Every command is applied at the cluster's `level` or above.
-    pub fn propose_queued(&mut self, now: Time, wall_ms: u64, level: u32, failed: &mut Vec<(Waiting, WireError)>) {
+    pub fn propose_queued(&mut self, now: Time, wall_ms: u64, level: u32, failed: &mut Vec<(Waiting, Response)>) {
         if self.is_queue_due() {
             self.propose_level(level, now);
             self.propose_commands(now, wall_ms, failed);
@@ -147,7 +162,11 @@ impl Replica {
                     self.start_round(now);
                 }
             } else {
-                failed.extend(self.reads.drain(..).map(|read| (read.waiting, not_leader())));
+                failed.extend(
+                    self.reads
+                        .drain(..)
+                        .map(|read| (read.waiting, Response::Error(not_leader()))),
+                );
             }
         }
     }
@@ -167,30 +186,32 @@ impl Replica {
         self.raft.skip_bcast_commit(can_wait);
     }
 
-    fn propose_commands(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
+    fn propose_commands(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, Response)>) {
         let mut queue = std::mem::take(&mut self.queue);
         queue.retain(|queued| {
             self.budget.remove(queued.cost);
             let refusal = self.refusal_while_paused(&queued.command);
-            refusal.map(|refusal| failed.push((queued.waiting, refusal))).is_none()
+            refusal
+                .map(|refusal| failed.push((queued.waiting, Response::Error(refusal))))
+                .is_none()
         });
         let mut queue = queue.into_iter().peekable();
         if !self.is_leader() {
-            failed.extend(queue.map(|queued| (queued.waiting, not_leader())));
+            failed.extend(queue.map(|queued| (queued.waiting, Response::Error(not_leader()))));
             return;
         }
         while let Some(batch) = Batch::next(&mut queue, &self.budget) {
             if batch.conf_change.is_some() && self.has_pending_change() {
                 // Raft would put an empty entry in its place.
                 let refused = batch.waiters.into_iter();
-                failed.extend(refused.map(|waiting| (waiting, change_pending(self.shard.id))));
+                failed.extend(refused.map(|waiting| (waiting, Response::Error(change_pending(self.shard.id)))));
                 continue;
             }
             self.propose_batch(batch, now, wall_ms, failed);
         }
     }
 
-    fn propose_batch(&mut self, batch: Batch, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
+    fn propose_batch(&mut self, batch: Batch, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, Response)>) {
         let term = self.term();
         let last_at = self
             .last_proposal
@@ -207,7 +228,7 @@ impl Replica {
         let index = self.last_index() + 1;
         if !self.append(&payload, batch.conf_change) {
             reached(Mark::ProposalDropped);
-            failed.extend(batch.waiters.into_iter().map(|waiting| (waiting, not_leader())));
+            failed.extend(batch.waiters.into_iter().zip(payload.commands.iter().map(dropped)));
             return;
         }
         // A caller that waits is answered with the outcome of the entry at this index.

@@ -4,6 +4,7 @@ use isx_protocol::key::{RowKind, row_key};
 use isx_protocol::op::Settings;
 use isx_protocol::parcel::{Content, Receipt};
 use isx_state::entity::document::packing::decode_head;
+use isx_state::knobs;
 use serde_json::{Value, json};
 
 const SENDER: &str = "a";
@@ -163,6 +164,22 @@ fn one_ticket_serves_a_shard_and_closing_rewrites_no_head() {
     for key in RECEIVERS {
         bank.assert_copies_change_nothing(key, 1);
     }
+}
+
+#[test]
+fn a_full_log_does_not_fail_the_rest_of_a_batch() {
+    knobs::set(knobs::tiny(&[
+        "UNCOMMITTED_BYTES_MAX",
+        "APPEND_BYTES_MAX",
+        "ENTRY_WORK_MAX",
+    ]));
+    let mut bank = Bank::new();
+    let deposit = |to| json!({"to": format!("campaign/{to}"), "action": "deposit", "data": {"amount": 1}});
+    let deposits = Vec::from_iter(["n", "o"].into_iter().cycle().take(900).map(deposit));
+    bank.commit(SENDER, json!({"send": deposits}));
+    bank.cluster.run(80);
+    assert_eq!(["n", "o"].map(|key| bank.balance(key)), [450, 450]);
+    assert_eq!(bank.cluster.failed_batches, 0);
 }
 
 #[test]
