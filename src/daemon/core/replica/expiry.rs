@@ -11,7 +11,7 @@ impl Replica {
 
     /// Every caller that waits here: those for whom nothing was done, and those whose outcome is not known.
     pub fn take_waiting(&mut self) -> (Vec<Waiting>, Vec<Waiting>) {
-        let mut harmless: Vec<Waiting> = self.queue.drain(..).map(|queued| queued.waiting).collect();
+        let mut harmless = Vec::from_iter(self.take_queue().into_iter().map(|queued| queued.waiting));
         harmless.extend(self.reads.drain(..).map(|read| read.waiting));
         harmless.extend(self.confirmed.drain(..).map(|read| read.waiting));
         harmless.extend(

@@ -186,10 +186,15 @@ impl Replica {
         self.raft.skip_bcast_commit(can_wait);
     }
 
+    /// Empties the queue, whose commands then no longer count as work ahead.
+    pub(super) fn take_queue(&mut self) -> Vec<Queued> {
+        self.queue.iter().for_each(|queued| self.budget.remove(queued.cost));
+        std::mem::take(&mut self.queue)
+    }
+
     fn propose_commands(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, Response)>) {
-        let mut queue = std::mem::take(&mut self.queue);
+        let mut queue = self.take_queue();
         queue.retain(|queued| {
-            self.budget.remove(queued.cost);
             let refusal = self.refusal_while_paused(&queued.command);
             refusal
                 .map(|refusal| failed.push((queued.waiting, Response::Error(refusal))))
