@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 
 use isx_protocol::codec::{self, CodecError};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::OpId;
 use isx_protocol::request::{Request, Response};
 use serde::{Deserialize, Serialize};
 
@@ -32,19 +34,26 @@ impl RequestDigest {
 
 /// One row for each request, by the order of their application.
 #[derive(Debug, Default)]
-pub(super) struct Requests(BTreeMap<u64, RequestDigest>);
+pub(super) struct Requests(BTreeMap<u64, Applied>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Applied {
+    digest: RequestDigest,
+    /// The operation that its answer named.
+    op: Option<OpId>,
+}
 
 impl Requests {
     pub(super) fn load(&mut self, row: &[u8]) -> Result<(), CodecError> {
-        let (number, digest) = codec::decode(row)?;
-        self.0.insert(number, digest);
+        let (number, applied) = codec::decode(row)?;
+        self.0.insert(number, applied);
         Ok(())
     }
 
-    fn add(&mut self, digest: RequestDigest, state: &mut dyn State) {
+    fn add(&mut self, applied: Applied, state: &mut dyn State) {
         let number = self.0.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.0.insert(number, digest);
-        put(state, TABLE, &number.to_be_bytes(), &(number, digest));
+        self.0.insert(number, applied);
+        put(state, TABLE, &number.to_be_bytes(), &(number, applied));
         if self.0.len() > REQUESTS_MAX
             && let Some((oldest, _)) = self.0.pop_first()
         {
@@ -54,7 +63,8 @@ impl Requests {
 }
 
 impl Directory {
-    /// Applies a request's command unless a copy of it has succeeded. A repeat gets the answer of a dry run.
+    /// Applies a request's command unless a copy of it has succeeded. A repeat gets the operation that the first copy got, or
+    /// else the answer of a dry run.
     pub(crate) fn apply_once(
         &mut self,
         digest: RequestDigest,
@@ -62,12 +72,27 @@ impl Directory {
         wall_ms: u64,
         state: &mut dyn State,
     ) -> Result<Response, StateError> {
-        if self.requests.0.values().any(|known| *known == digest) {
-            return Self::try_out(command, wall_ms, state);
+        if let Some(known) = self.requests.0.values().find(|known| known.digest == digest) {
+            return match known.op.map(|id| (id, self.ledger.ops.get(&id))) {
+                Some((_, Some(op))) => Ok(Response::Op(Box::new(op.clone()))),
+                Some((id, None)) => Ok(Response::Error(WireError::new(
+                    Code::OpIsOver,
+                    format!("{id} has ended, and is forgotten"),
+                ))),
+                None => Self::try_out(command, wall_ms, state),
+            };
         }
         let response = self.apply(command, wall_ms, state);
-        if !matches!(response, Response::Error(_)) {
-            self.requests.add(digest, state);
+        match &response {
+            Response::Error(_) => {}
+            Response::Op(op) => self.requests.add(
+                Applied {
+                    digest,
+                    op: Some(op.id),
+                },
+                state,
+            ),
+            _ => self.requests.add(Applied { digest, op: None }, state),
         }
         Ok(response)
     }
@@ -81,11 +106,12 @@ mod tests {
     fn the_rows_hold_the_latest_requests() {
         let (mut requests, mut rows) = (Requests::default(), crate::testing::Rows::default());
         for number in 0..REQUESTS_MAX as u128 + 2 {
-            requests.add(RequestDigest(number), &mut rows);
+            let (digest, op) = (RequestDigest(number), Some(OpId(1)));
+            requests.add(Applied { digest, op }, &mut rows);
         }
         let loaded = Directory::load(&rows).unwrap().requests.0;
         assert_eq!(loaded, requests.0);
         assert_eq!(loaded.len(), REQUESTS_MAX);
-        assert_eq!(loaded.first_key_value(), Some((&2, &RequestDigest(2))));
+        assert_eq!(loaded[&2].digest, RequestDigest(2));
     }
 }
