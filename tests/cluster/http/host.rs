@@ -153,11 +153,18 @@ fn a_node_without_descriptors_keeps_writing_and_does_not_spin() {
             prlimit(Some(pid), Resource::Nofile, Rlimit { current, maximum }).expect("set");
         };
         set_limit(3);
-        let (began, web) = (Instant::now(), site.stranger(0));
+        let web = site.stranger(0);
         let probe = tokio::spawn(async move { web.get("/livez").await.status });
-        let has_failed = async || site.cluster.logs().matches("was not accepted").count() >= 5;
-        until("five failures to accept", has_failed).await;
-        assert!(began.elapsed() >= Duration::from_millis(400), "no pause between them");
+        let failures = || site.cluster.logs().matches("cannot accept connections").count();
+        until("a failure to accept", async || failures() > 0).await;
+        let (began, used) = (Instant::now(), site.cluster.cpu_time());
+        let has_worked = async || site.cluster.cpu_time() >= used + Duration::from_millis(200);
+        until("some CPU time", has_worked).await;
+        assert!(
+            began.elapsed() >= Duration::from_millis(400),
+            "no pause between attempts"
+        );
+        assert_eq!(failures(), 1);
         grow_log(&site.cluster).await;
         assert!(open_files_check(&site).contains("3 of 3"));
         set_limit(256);
