@@ -341,9 +341,13 @@ impl ShardGroup {
         if !request.is_watch() && !reads_journal {
             self.shards.note_request(shard, &mut turn!(self, effects));
         }
-        if matches!(&request, Request::Write { write, dry_run: false, .. } if matches!(write.change, Change::Inbox(_)))
+        let is_relinking = |replica: &Replica| replica.extension.is_relinking;
+        if let Request::Write {
+            write, dry_run: false, ..
+        } = &request
+            && (matches!(write.change, Change::Inbox(_)) || self.shards.replicas.get(&shard).is_some_and(is_relinking))
         {
-            // A schema that has just arrived must precede the first call of its handler.
+            // What has just arrived must precede the write: the schema of a call's handler, or the end of a rebuild.
             self.schemas.tend(
                 &self.cluster.map,
                 self.config.conducts,

@@ -315,6 +315,15 @@ fn aggregates_and_links_follow_each_change_of_a_relation() {
         cluster.apply_schemas(&[&texts[0], &texts[1]]);
         assert!(cluster.directory().map.policy.is_relinking("campaign"));
         cluster.until_rebuilt();
+        cluster.wait_for(|cluster| {
+            cluster
+                .nodes
+                .values()
+                .all(|(node, _)| node.map().policy.unbuilt.is_empty())
+        });
+        cluster.write_all("campaign", one("later", json!({})));
+        let replicas = || cluster.nodes.values().flat_map(|(node, _)| node.replicas());
+        assert!(!replicas().any(|replica| replica.is_leader() && replica.extension.is_relinking));
         let total = |key| {
             cluster
                 .entity("campaign", key)
