@@ -80,6 +80,8 @@ class Connection {
       : net.connect(port, host);
     const fail = (error: Error): void => done(error, null);
     this.socket = socket.setNoDelay().once("error", fail);
+    // A TLS alert leaves the socket open, and undici would report its later end instead.
+    socket.once("error", (error: Error) => socket.destroy(error));
     socket.once(isSecure ? "secureConnect" : "connect", () => done(null, socket.off("error", fail)));
     if (this.isBackground) socket.unref();
   }
