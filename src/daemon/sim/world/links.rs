@@ -11,6 +11,8 @@ use isx_state::time::Span;
 const FINISHES_WITHIN: Span = Span::secs(90);
 /// An order that is refused, or lost with its leader, is given again after this.
 const ORDER_EVERY: Span = Span::secs(3);
+/// The cluster soon takes back a move that has put two replicas into one zone.
+const LOOK_EVERY: Span = Span::millis(50);
 
 impl World {
     pub(super) fn operate_with_broken_link(&mut self) -> Result<(), Violation> {
@@ -112,7 +114,10 @@ impl World {
             if let (Some(goal), Some(leader)) = (goal.clone(), self.directory_leader()) {
                 self.start_op(leader, goal);
             }
-            self.run_to(self.schedule.now() + ORDER_EVERY)?;
+            let next_order = self.schedule.now() + ORDER_EVERY;
+            while lacks(self).is_some() && self.schedule.now() < next_order {
+                self.run_to(self.schedule.now() + LOOK_EVERY)?;
+            }
         }
         self.run_until(Property::CatchUp, Span(0), lacks)?;
         self.check_leaders_avoid(ends)
